@@ -6,6 +6,7 @@ import os
 import signal
 import socket
 import subprocess
+import zlib
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -116,4 +117,5 @@ def _environment(joined: Joined) -> dict[str, str]:
     variables["PYTHONPATH"] = os.pathsep.join(filter(None, [str(STARTUP), os.environ.get("PYTHONPATH")]))
     with socket.create_server(("127.0.0.1", 0)) as free:  # torchrun would take 29500, the usual port of the place
         variables["MASTER_PORT"] = variables["PET_MASTER_PORT"] = str(free.getsockname()[1])
+    variables.setdefault("PYTHONHASHSEED", str(zlib.crc32(os.fsencode(Path(joined.folder).parent.name))))  # for sets
     return variables | joined.variables

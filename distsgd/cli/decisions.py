@@ -1,7 +1,7 @@
 """What the launcher does with its command. Nothing here reads a clock or does I/O, so tests can replay any sequence."""
 
 import signal
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from enum import Enum, auto
 from typing import NamedTuple
 
@@ -10,6 +10,8 @@ from distsgd.core.joined import GROW, Outcome
 
 FIRST_PAUSE_S = 1.0  # before a restart
 LONGEST_PAUSE_S = 60.0
+RETIRING_S = 15.0  # the time that an added machine gets to save, before it is ended
+STOPPING_S = 120.0  # the same if all machines stop. They may be in an evaluation
 CANNOT_START = 2, 126, 127  # the exit codes for wrong arguments, and for a program that cannot be run or found
 CONTINUES = "The same command continues the training"
 NOT_DISTRIBUTED = (
@@ -29,6 +31,10 @@ class Situation:
     must_retire: bool = False
     has_lost_rank: bool = False
     is_script_running: bool = False  # the process that has trained. It may be saving its results
+    _: KW_ONLY
+    is_added: bool = False  # another machine owns the job, and has its state
+    asked_s: float = 0.0  # how long ago `distsgd stop` has asked it to exit
+    hangs: bool = False  # the training has finished without it, because its script stood still
 
     @property
     def outcome(self) -> Outcome:
@@ -41,6 +47,12 @@ class Situation:
     @property
     def must_end(self) -> bool:
         return bool(self.signals) or self.must_retire or self.must_stop
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether an added machine has had enough time to obey `distsgd stop`."""
+        is_training = self.outcome in (Outcome.WAITING, Outcome.TRAINING) and not self.report.get("is_held")
+        return self.is_added and is_training and self.asked_s > (RETIRING_S if self.must_retire else STOPPING_S)
 
     def position(self, key: str) -> tuple[int, int]:
         """Return the number of the training, and its `step` or its `saved_step`."""
@@ -74,8 +86,8 @@ class End(NamedTuple):
 
 
 def while_running(now: Situation) -> Action:
-    """Only SIGQUIT kills a command that has a state, however many other signals come."""
-    if signal.SIGQUIT in now.signals:
+    """Of the signals, only SIGQUIT kills a command that has a state, however many others come."""
+    if signal.SIGQUIT in now.signals or now.is_overdue or now.hangs:
         return Action.KILL
     if now.outcome is Outcome.STARTING and (now.must_leave or now.must_stop):
         return Action.KILL
@@ -103,6 +115,8 @@ class Restarts:
             return End(Outcome.FINISHED, 0)
         if now.must_end or (now.outcome is Outcome.STOPPED and not now.has_lost_rank):
             return early_end(now)
+        if now.hangs:
+            return Restart(0.0, "the script still hangs, so it starts again to take the final model")
         if now.has_lost_rank:
             return Restart(0.0, "another machine has taken this one's rank while it was away")
         if now.outcome is Outcome.REFUSED:
@@ -155,6 +169,8 @@ def early_end(now: Situation) -> End:
     if holders := now.report.get("saved_by"):
         reason = f"it could not save step {step}, so it needs the checkpoint of machine {holders[0]}"
         return End(state, code, f"this machine has {state}, but {reason}. {CONTINUES}", reason)
+    if now.is_overdue:
+        return End(state, code, f"this machine has {state} without saving, as its script did not react. {CONTINUES}")
     if now.outcome is Outcome.TRAINING and not now.report.get("is_saved"):
         reason = f"it has ended WITHOUT SAVING its steps after step {saved}"
         message = f"this machine has {state}, but {reason}. {CONTINUES} from there, or with the other machines"

@@ -7,15 +7,17 @@ import contextlib
 from pathlib import Path
 
 from distsgd.cli.decisions import run_to_join
-from distsgd.cli.terminal import say
+from distsgd.cli.terminal import number, say
 from distsgd.core.elastic import seats
 from distsgd.core.elastic.seats import Seats, key_of, living
+from distsgd.core.environment import env
 from distsgd.core.files import Row, read_json, write_json
 from distsgd.core.joined import CHECKPOINT, FINAL_MODELS, GROW
 from distsgd.core.meeting.store import Store, as_json, get_json
 from distsgd.errors import DistsgdError, require
 
 RUN = "run.json"
+BEGUN = "begun.json"
 
 
 def agree_on_run(store: Store, folder: Path, machines: int | None, batch: str | None = None) -> Row:
@@ -43,6 +45,13 @@ def agree_on_run(store: Store, folder: Path, machines: int | None, batch: str | 
         advice = "To change that, use another name" if run["has_stepped"] else "To change that, stop the others first"
         say(f"{store} has begun with --machines {run['machines']}, and its epochs keep their number of steps. {advice}")
     return run
+
+
+def begun_at(store: Store) -> float:
+    """Return the Unix time of the run's first start. A newer file in a script's folder comes from this run."""
+    now = env.unix_time()
+    store.create(BEGUN, as_json({"time": now}))
+    return min(now, number(get_json(store, BEGUN).get("time")) or now)
 
 
 def note_first_step(store: Store, machines: int, batch: str = GROW) -> None:

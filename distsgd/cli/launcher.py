@@ -6,6 +6,7 @@ import os
 import shutil
 import signal
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
@@ -54,6 +55,7 @@ class Plan(NamedTuple):
     batch: str | None = None
     is_start: bool = False
     is_host: bool = False  # the place's address is this machine's, unless a server answers there
+    own_files: bool = False
 
     @property
     def first_batch(self) -> str | None:
@@ -85,6 +87,7 @@ class Launcher:
         require(is_time, "timeout_s", self.timeout_s, "must be a positive number")
         command.check(plan.command)
         self._signals: list[int] = []
+        self._asked_s = math.inf  # when `distsgd stop` has asked this machine to exit
 
     def run(self) -> int:
         """Return the exit code."""
@@ -164,6 +167,9 @@ class Launcher:
             own_data=plan.own_data,
             save_every_s=plan.save_every_s,
             batch=run["batch"],
+            own_files=plan.own_files,
+            begun_at=self._patiently(entering.begun_at, self.store) if run["batch"] == SPLIT else 0.0,
+            working_folder=str(Path.cwd()),
         )
         self.results = Results(self.joined, plan.command, [plan.folder.expanduser(), Path(str(self.store))])
         last = record_in(self.folder)
@@ -178,9 +184,24 @@ class Launcher:
             self.seat.rank = -1
         self._take_rank()
         self.records = Records(self.seat, self.folder, run["machines"], run["batch"])
+        self.records.own["working_folder"] = self.joined.working_folder
+        self._has_stepped = bool(run["has_stepped"])
         if plan.is_start and plan.own_data and not plan.batch:
             say("--own-data implies --batch grow, because only machines with the same data can split a step")
         say(*screen.about_batch(run["batch"], run["machines"], plan.own_data))
+        if self._is_muted:
+            say(screen.ADDED)
+
+    @property
+    def _is_muted(self) -> bool:
+        return self.joined.batch == SPLIT and self.joined.rank > 0 and not self.plan.own_files
+
+    def _prepare_muting(self) -> None:
+        """A script that continues a training must not empty its logs."""
+        joined = self.joined
+        if not self._is_muted:
+            shutil.rmtree(joined.private, ignore_errors=True)
+        joined.note_muted(self._is_muted or (joined.batch == SPLIT and self._has_stepped))
 
     def _check_batch(self, batch: str) -> None:
         problem = f"{self.store} has begun with --batch {batch}"
@@ -244,8 +265,12 @@ class Launcher:
         records = self.records
         records.report = self.joined.reported or records.report  # on a full disk, it may be half written
         asked = self.seat.seats.must_stop, self.seat.must_retire
+        self._has_stepped |= bool(records.report.get("step"))
         runs = "pid" in records.report and is_running(records.report["pid"])
-        return Situation(records.report, self.joined.error, tuple(self._signals), *asked, records.has_lost_rank, runs)
+        self._asked_s = min(self._asked_s, env.now()) if any(asked) else math.inf
+        now = Situation(records.report, self.joined.error, tuple(self._signals), *asked, records.has_lost_rank, runs)
+        is_added = self.joined.batch == SPLIT and self.joined.rank > 0 and not records.report.get("owns_job")
+        return replace(now, is_added=is_added, asked_s=env.now() - self._asked_s, hangs=records.hangs_after_end)
 
     def _supervise(self) -> End:
         records = self.records
@@ -297,6 +322,7 @@ class Launcher:
 
     def _run_once(self) -> int:
         self._started = self.plan.fingerprint()
+        self._prepare_muting()
         child = Child(self.plan.command, self.joined)
         warn_at_s = env.now() + QUIET_S
         remind_at_s = env.now()

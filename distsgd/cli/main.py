@@ -90,6 +90,7 @@ def _add_training_flags(each: argparse.ArgumentParser) -> None:
     each.add_argument("--method", metavar="NAME", help="such as sparseloco or allreduce (default: auto)")
     each.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="such as period=16; repeatable")
     each.add_argument("--own-data", action="store_true", help="each machine has other data, and uses all of it")
+    each.add_argument("--own-files", action="store_true", help="an added machine also writes files and uploads")
     each.add_argument("--restarts", type=int, default=5, metavar="N", help="without progress (default: 5)")
     each.add_argument("--save-every", type=float, default=600, metavar="S", help="seconds, at most (default: 600)")
     each.add_argument("--folder", type=Path, default=Path(".distsgd"), help="for checkpoints (default: .distsgd)")
@@ -155,12 +156,14 @@ def _train(options: argparse.Namespace, command: list[str]) -> int:
     survive_lost_output()
     flags = options.machines, options.method, _settings(options.set), options.own_data, options.save_every
     plan = Plan(command, options.folder, options.restarts, *flags, options.batch, is_start=options.name == "start")
+    plan = plan._replace(own_files=options.own_files)
     if not plan.is_start:
         return Launcher(_store(options), plan).run()
     remedy = "leave out one of them. A PLACE with a new name begins a new run"
     require(not (options.new and options.place), "--new", ..., "chooses a place, so it takes no PLACE", remedy)
     for_all = ["--method", options.method] if options.method else []
     for_all += [word for pair in options.set for word in ("--set", pair)] + ["--own-data"] * options.own_data
+    for_all += ["--own-files"] * options.own_files
     return starting.start(options.place, plan, for_all, options.new)
 
 

@@ -47,6 +47,13 @@ class Records:
             about["idle"] = self._why_idle
         return stamped({"state": Outcome.STARTING} | self.report | self.own | about)
 
+    @property
+    def hangs_after_end(self) -> bool:
+        """Whether the training has finished without this machine, because its script stood still."""
+        finished = [each for each in self.others.values() if each.get("state") == Outcome.FINISHED]
+        is_named = any(isinstance(ranks := each.get("hanging"), list) and self.seat.rank in ranks for each in finished)
+        return is_named and self.report.get("state") == Outcome.TRAINING
+
     def begin_attempt(self) -> None:
         self._earlier = self.record["totals"]
         self.report = {}

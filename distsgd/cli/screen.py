@@ -7,6 +7,10 @@ from distsgd.core.files import Row
 from distsgd.core.joined import GROW, SPLIT, Outcome
 
 TOTALS = "steps", "training_s", "wait_s"
+ADDED = (
+    "this is an added machine, so its script uploads nothing, and its files appear only at the end. "
+    "--own-files changes that"
+)
 HAS_GROWN = "its batches could not be split, so each machine has added a whole one to each step"
 
 
@@ -19,6 +23,8 @@ def added_up(before: Row, report: Row) -> Row:
     totals = {key: earlier.get(key, 0) + own[key] for key in TOTALS}
     if (split := mapping(report.get("split"))) or "samples" in earlier:
         totals["samples"] = earlier.get("samples", 0) + split.get("samples", 0)
+    if stood_in := [*earlier.get("stood_in", ()), *own.get("stood_in", ())]:
+        totals["stood_in"] = stood_in
     return own | totals | {"training": report["training"], "has_lacked": own["has_lacked"] or earlier.get("has_lacked")}
 
 
@@ -132,6 +138,7 @@ def summary(own: Row, records: Mapping[int, Row], batch: str = GROW) -> Iterator
             yield f"machine {rank} got no {'more ' * (rank in worked)}work, because {each['idle']}"
         if unit == "samples" and rank in worked and each.get("restarts"):
             yield f"machine {rank} was restarted, so the count of its samples is approximate"
+    yield from filter(None, (_about_files(rank, each.get("stood_in")) for rank, each in sorted(worked.items())))
     members = [records[rank] for rank in worked if str(rank) in own.get("members", ())]
     working = [each for each in members if not each.get("idle")]
     saved_s = time_saved(mapping(each.get("split")) for each in furthest(working) or [own])
@@ -142,6 +149,12 @@ def summary(own: Row, records: Mapping[int, Row], batch: str = GROW) -> Iterator
     yield from about_split(splits[0] | of_all)
     if unit == "steps" and totals["has_lacked"]:
         yield f"A MACHINE WAS MISSING for a part of the training{_missing_data(totals['data_share'])}"
+
+
+def _about_files(rank: int, stood_in: object) -> str:
+    spans = [each for each in stood_in if isinstance(each, list)] if isinstance(stood_in, list) else []
+    steps = " and ".join(" to ".join(f"{number(step) or 0:,.0f}" for step in span) for span in spans)
+    return steps and f"THE FIRST MACHINE WAS AWAY, so machine {rank} has the script's files of steps {steps}"
 
 
 def _missing_data(share: float | None) -> str:

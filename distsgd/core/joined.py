@@ -10,6 +10,9 @@ outcome.json      the command's report
 trainings.json    for each training of this start: `begun_at`, `last_step_at` or null, that `step`, whether this start
                   `has_trained` it, and the `paths` where its results may lie. It outlives later reports
 error.json        the `text` and `pid` of an uncaught error, and whether that `is_mistake` in the script
+muted             a process of the command begins muted, because this machine is added or continues its training
+private/          the files that the script has written while it was muted
+trackers.json     the ids of the script's runs of W&B
 leave             asks the training to save and to exit. Until then its name is stay, because the disk may get full
 
 A report has the `state`, and once a training has begun also:
@@ -22,6 +25,8 @@ members, totals, program, final       for `cli/screen.py`
 split                                 with a split batch: this machine's `quota` of a step and its `samples` so far, and
                                       the training's `saved_s`, its `left_out` samples, whether it `is_exact`, the
                                       `reasons` if not, and the script's values that are `partial`
+stood_in, hanging                     the spans of steps in which this added machine has owned the job, and whether it
+                                      `owns_job` now; the ranks that the owner has left out because they stood still
 idle                                  why this machine gets no work, or null
 pid, parent, first_training, script   the process
 """
@@ -71,6 +76,9 @@ class Joined(NamedTuple):
     own_data: bool = False
     save_every_s: float = 600.0
     batch: str = GROW
+    own_files: bool = False  # even if this is an added machine
+    begun_at: float = 0.0  # the Unix time of the run's first start
+    working_folder: str = ""
 
     @property
     def variables(self) -> dict[str, str]:
@@ -87,6 +95,21 @@ class Joined(NamedTuple):
     @property
     def leave(self) -> Path:
         return Path(self.folder, "leave")
+
+    @property
+    def muted(self) -> Path:
+        return Path(self.folder, "muted")
+
+    @property
+    def private(self) -> Path:
+        return Path(self.folder, "private")
+
+    def note_muted(self, is_muted: bool) -> None:
+        with contextlib.suppress(OSError):
+            if is_muted:
+                self.muted.touch()
+            else:
+                self.muted.unlink()
 
     @property
     def must_leave(self) -> bool:

@@ -13,6 +13,7 @@ Batch = list[int]  # the numbers of its samples
 CLEAR = 0.95  # a deal must shorten a step to this part, to replace the last one or to cut batches
 MOST_EVEN_PARTS = 8  # of a batch, if each is a pass of its own
 LEAST_HELP = 0.1  # of what a machine of average speed would save
+OWNERS_LEAD = 1.5  # another machine must be so much faster than the owner, to get the steps that cannot be split
 MOST_STRIKES = 12
 LONG_RUN = 100  # steps
 
@@ -215,21 +216,26 @@ def alone_s(machines: Sequence[Machine], step: Step) -> float:
     return step.samples / max(each.speed for each in machines)
 
 
-def useless(machines: Sequence[Machine], step: Step) -> dict[int, str]:
-    """Return why each machine that cannot help gets no work, by rank. The slowest go first."""
+def useless(machines: Sequence[Machine], step: Step, owner: int | None = None) -> dict[int, str]:
+    """Return why each machine that cannot help gets no work, by rank. The slowest go first, but the `owner` stays."""
+
+    def worth(machine: Machine) -> float:
+        return machine.speed * (OWNERS_LEAD if machine.rank == owner else 1)
+
     least = step.grain or step.batch_size
     small = [each for each in machines if each.batch_size < least]
-    rest = sorted((each for each in machines if each not in small), key=lambda each: -each.speed)
+    rest = sorted((each for each in machines if each not in small), key=worth, reverse=True)
     if not rest:
         return {}
     why = f"its batch size is below {least}, and batches cannot be cut{' further' * bool(step.grain)}"
     reasons = dict.fromkeys((each.rank for each in small), why)
     while len(rest) > 1:
-        if Deal.best(rest, step).seconds() < (1 - LEAST_HELP / len(rest)) * Deal.best(rest[:-1], step).seconds():
+        least_help = 1 - 1 / OWNERS_LEAD if step.dealt_units == 1 else LEAST_HELP / len(rest)
+        if Deal.best(rest, step).seconds() < (1 - least_help) * Deal.best(rest[:-1], step).seconds():
             break
         slowest = rest.pop()
         reasons[slowest.rank] = _why_useless(slowest, rest[0], step)
-    return reasons
+    return {rank: why for rank, why in reasons.items() if rank != owner}
 
 
 def _why_useless(machine: Machine, fastest: Machine, step: Step) -> str:

@@ -4,6 +4,7 @@ Importing more here would slow down launchers such as torchrun, and could meet a
 """
 
 import logging
+import sys
 from collections.abc import Callable
 from importlib import import_module
 from types import ModuleType
@@ -13,8 +14,10 @@ from distsgd.core.joined import joined, noting_refusals
 from distsgd.core.output import print_warnings, survive_lost_output
 from distsgd.core.script_process import has_ended_on_purpose
 from distsgd.integrations import first_seed, own_order
+from distsgd.integrations.muting import file_calls
+from distsgd.integrations.muting.stages import MUTING
 from distsgd.integrations.patching import surround_in_class
-from distsgd.integrations.pytorch.calls import for_script
+from distsgd.integrations.pytorch.calls import for_script, is_scripts
 from distsgd.integrations.pytorch.script import Script
 from distsgd.integrations.script_loop import exits
 
@@ -43,6 +46,21 @@ def _around(owner: Any, name: str, around: Callable[..., Any]) -> None:
             return around(*arguments, **options)
 
     surround_in_class(owner, name, noting)
+
+
+def _after_torch(module: Any) -> None:
+    file_calls.adapt(module)
+    first_seed.give_to_plain_script()
+
+
+def _own_optimizer(module: Any) -> None:
+    def make(original: Callable[..., None], *arguments: Any, **options: Any) -> None:
+        if is_scripts(sys._getframe(1)):
+            MUTING.release()
+        original(*arguments, **options)
+
+    SCRIPT.leave_alone()
+    surround_in_class(module.DistributedOptimizer, "__init__", make)
 
 
 def _torch(module: Any) -> None:
@@ -118,7 +136,7 @@ def _deepspeed(module: Any) -> None:
 
 
 ADAPTERS: dict[str, Callable[[Any], None]] = {
-    "torch": lambda _: first_seed.give_to_plain_script(),
+    "torch": _after_torch,
     "torch.optim": _torch,
     "torch.distributed.distributed_c10d": _groups,
     "torch.utils.data.dataloader": _loader,
@@ -130,5 +148,5 @@ ADAPTERS: dict[str, Callable[[Any], None]] = {
     "lightning.pytorch.trainer.trainer": _lightning,
     "pytorch_lightning.trainer.trainer": _lightning,
     "deepspeed": _deepspeed,
-    "distsgd.own_loop.optimizer": lambda _: SCRIPT.leave_alone(),
+    "distsgd.own_loop.optimizer": _own_optimizer,
 }

@@ -80,8 +80,17 @@ def with_outside(model: nn.Module, optimizer: Optimizer | list[Optimizer]) -> nn
     return nn.ModuleDict({"model": model, "outside": nn.ParameterList(outside)})
 
 
+def agreed_on(participant: Participant, metrics: Mapping[str, Any]) -> dict[str, float]:
+    """Return the numbers of an evaluation by which all machines decide: the owner's, or else their mean."""
+    if participant.owner is None:
+        return mean_of(participant, metrics)
+    own = {key: float(value) for key, value in metrics.items() if _is_number(value)}
+    theirs = participant.of_owner(own)
+    return {key: theirs.get(key, value) for key, value in own.items()}
+
+
 def mean_of(participant: Participant, metrics: Mapping[str, Any]) -> dict[str, float]:
-    """Return the machines' mean of each number, so that all decide alike. With a split batch, it goes by quota."""
+    """Return the machines' mean of each number. With a split batch, it goes by quota."""
     own = {key: float(value) for key, value in metrics.items() if _is_number(value)}
     theirs = participant.gather(own)
     means = {}

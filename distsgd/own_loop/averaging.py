@@ -109,7 +109,8 @@ def _compared(stepper: Stepper) -> tuple[Weights, bool]:
         stepper.worker.peers.check(WEIGHTS, "average", [x])
         stepper.worker.peers.check(BUFFERS, "average", statistics)
         stepper.report_nans()
-        differs = (has_drifted(stepper) or not stepper.method.keeps_workers_equal) and stepper.worker.size > 1
+        is_repaired = has_drifted(stepper) and not stepper.reduction.is_split  # the owner of a job keeps its weights
+        differs = (is_repaired or not stepper.method.keeps_workers_equal) and stepper.worker.size > 1
         merged = dict(_merged(stepper, differing(stepper)))
     names = [name for name, _, _ in flat.buffers()]
     return Weights(x, [merged.pop(name, own) for name, own in zip(names, statistics, strict=True)], merged), differs

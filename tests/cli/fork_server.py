@@ -120,6 +120,8 @@ def run(words, startup):
     if startup:
         sys.excepthook = functools.partial(startup["end_with"], sys.excepthook)
         atexit.register(startup["note_missing_module"])
+        sys.argv = words
+        startup["begin_muting"]()
     if words[0] == "-m":
         sys.argv = words[1:]
         sys.modules.pop(words[1], None)

@@ -18,6 +18,7 @@ SCRIPTS = Path(__file__).parent / "unchanged"
 DISTSGD = sys.executable, "-m", "distsgd.cli"
 TORCHRUN = "-m", "torch.distributed.run", "--nproc-per-node=2"
 PATIENCE_S = 240
+NOTES = "batches", "noise.log", "groups"
 VARIABLES = {"DISTSGD_SECRET": "0123456789abcdef" * 2, "OMP_NUM_THREADS": "1", "HF_HUB_OFFLINE": "1"}
 VARIABLES |= {"CUDA_VISIBLE_DEVICES": "", "PYTHONUNBUFFERED": "1"}
 if MIMALLOC := os.environ.get("TEST_MIMALLOC"):  # with this allocator, imports are faster
@@ -55,6 +56,8 @@ class Machine:
         self.forks = forks
         folder.mkdir()
         (folder / "output").touch()
+        for name in NOTES:  # outside the working folder, so that an added machine writes them too
+            (folder / name).symlink_to(folder.with_name(f"{folder.name}.{name}"))
 
     def start(self, *words, **variables):
         words = forked(words, os.environ | VARIABLES) if self.forks else words

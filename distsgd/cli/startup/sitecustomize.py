@@ -30,13 +30,18 @@ WATCHED = {
     "deepspeed",
     "distsgd.own_loop.optimizer",
 }
+MUTED = {
+    *("torch.jit", "safetensors", "tokenizers"),
+    *("http.client", "httpx", "httpx2"),
+    *("huggingface_hub.hf_api", "wandb", "mlflow.tracking.client"),
+}
 
 
 class Finder:
     """It finds what the others would, and adds a call to the end of the import."""
 
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
-        if name not in WATCHED:
+        if name not in WATCHED and name not in MUTED:
             return None
         others = (each.find_spec(name, path, target) for each in sys.meta_path if each is not self)
         spec: Any = next(filter(None, others), None)
@@ -47,6 +52,10 @@ class Finder:
 
 def execute_and_adapt(execute: Callable[[ModuleType], None], module: ModuleType) -> None:
     execute(module)
+    if module.__name__ in MUTED:
+        with contextlib.suppress(ImportError, SyntaxError, AttributeError):  # it lacks distsgd, or is another library
+            importlib.import_module("distsgd.integrations.muting.libraries").ADAPTERS[module.__name__](module)
+        return
     if importlib.util.find_spec("distsgd") is None:
         sys.exit(f"distsgd: {sys.executable} cannot import distsgd, and would train alone; install it there too")
     importlib.import_module("distsgd.integrations.hooks").adapt(module)
@@ -62,6 +71,11 @@ def is_explained(error: BaseException) -> bool:
     with contextlib.suppress(ImportError, SyntaxError):  # this Python lacks distsgd
         return bool(importlib.import_module("distsgd.core.script_process").is_explained(error))
     return False
+
+
+def begin_muting() -> None:
+    with contextlib.suppress(ImportError, SyntaxError):  # this Python lacks distsgd
+        importlib.import_module("distsgd.integrations.muting.stages").MUTING.start()
 
 
 def note_missing_module() -> None:
@@ -83,4 +97,5 @@ if __name__ == "sitecustomize":
         sys.meta_path.insert(0, Finder())
         sys.excepthook = functools.partial(end_with, sys.excepthook)
         atexit.register(note_missing_module)
+        begin_muting()
     run_the_hidden_one()

@@ -25,6 +25,7 @@ class Activity:
     uploads: bool = False  # a model or a checkpoint, which may take any time
     begun: int = 0  # the last step for which it has sent something
     last_sum: list[int] = field(default_factory=list, kw_only=True)  # that it has begun: its step, and its number
+    replayed: int = field(default=0, kw_only=True)  # batches that its script has passed through. The others wait
     meeting: list[int] = field(default_factory=list)  # its last `save()` or `averaged()`. Later ones compare as larger
     origin: int | None = None  # of its state, once it has one. All states that descend from one start share it
     stage: int = Stage.WAITING

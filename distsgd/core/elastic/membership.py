@@ -7,6 +7,7 @@ from distsgd.core.aliases import alias
 from distsgd.core.elastic import timing
 from distsgd.core.elastic.activity import Activity, Stage
 from distsgd.core.elastic.connections import Key, Peer
+from distsgd.core.elastic.hanging import Hanging
 from distsgd.core.elastic.heartbeats import Heartbeats
 from distsgd.core.elastic.lookout import Lookout
 from distsgd.core.elastic.rendezvous import NO_VIEW, View
@@ -48,6 +49,7 @@ class Membership(Roster):
     def __init__(self, seat: PeerSettings) -> None:
         super().__init__(seat)
         self.drops_stuck = True  # a run that needs all its workers clears this
+        self.hanging: Hanging | None = None  # while this worker owns a job
         self.has_nan = False  # in the weights that it would hand over
         self.may_be_alone = False  # once excluded, the worker sees only itself instead of an `ExcludedError`
         self.is_hurried = False  # by a signal
@@ -116,6 +118,8 @@ class Membership(Roster):
             while (found := find()) is None:
                 self._check_wait(env.now() - begun_s, what)
                 self.changed.wait(self.beat_s)
+        if self.hanging:
+            self.hanging.note_wait(env.now() - begun_s)
         return found
 
     def pause(self) -> None:
@@ -185,6 +189,8 @@ class Membership(Roster):
             if (step := self.links.peer(name).status.get("step", 0)) > self.step:
                 problem = f"worker {self.rank} ends at step {self.step}, but worker {rank} has gone on to step {step}"
                 raise RunFailedError(f"{problem}; give all workers the same number of steps")
+        if self.hanging and self.has_state and waited_s > self.beat_s:
+            self._drop_hanging(self.hanging, waited_s)
         if min(waited_s, env.now() - self.progress_s) > self.settings.timeout_s and not self._drops_stuck():
             remedy = (
                 f"it {self.outage.problem}" if self.outage.problem else "if another worker is only slow, raise that"
@@ -202,14 +208,23 @@ class Membership(Roster):
 
         The meeting place learns of it first. If this worker hung up, a stuck one might be quicker to leave it out.
         """
-        peers = {rank: self.links.peer(name) for rank, name in self.view.members.items() if name not in self.stuck}
-        busy = {rank: peer for rank, peer in peers.items() if peer.status and not Activity.of(peer.status).waits}
-        stuck = {rank: peer.name for rank, peer in busy.items() if peer.status["step"] <= self.step}
+        stuck = {rank: peer.name for rank, peer in self._awaited().items()}
         if not (stuck and self.drops_stuck and self.has_state):
             return False
         self.stuck, self.progress_s = self.stuck | {*stuck.values()}, env.now()
         self.settings.say_soon(f"leaves out {named([*stuck])} after waiting for timeout_s={self.settings.timeout_s:g}")
         return True
+
+    def _drop_hanging(self, hanging: Hanging, waited_s: float) -> None:
+        awaited = self._awaited()
+        if ranks := hanging.found_in({rank: peer.status for rank, peer in awaited.items()}, waited_s, env.now()):
+            self.stuck = self.stuck | {awaited[rank].name for rank in ranks}
+            self.settings.say_soon(f"leaves out {named(ranks)}, whose script has stood still for {waited_s:.0f} s")
+
+    def _awaited(self) -> dict[int, Peer]:
+        peers = {rank: self.links.peer(name) for rank, name in self.view.members.items() if name not in self.stuck}
+        busy = {rank: peer for rank, peer in peers.items() if peer.status and not Activity.of(peer.status).waits}
+        return {rank: peer for rank, peer in busy.items() if peer.status["step"] <= self.step}
 
     def _others(self) -> str:
         """Describe the few members who are furthest behind."""

@@ -10,6 +10,11 @@ LONGEST_BEAT_S = 0.5  # between two heartbeats
 MAJORITY_FIRST = 0.6  # those who hear most members act after this share of detection_s, so the cut-off side loses
 MOST_EXCUSES = 3  # a slow place has one outage after the other, which would hide a dead worker forever
 
+# -- the owner of a job with a split batch
+FIRST_LOST_AFTER = 5  # times detection_s without a sign of the first machine's launcher. Then another takes over
+HANGS_AFTER = 2  # times detection_s. The owner waits at least so long for a member that makes no progress,
+SLOWEST_HELP = 5  # and so many times as long as its own longest recent step, with any evaluation
+
 # -- records in the meeting place
 BEATS_PER_RECORD = 4
 REWRITTEN_S = 3.0  # a living worker rewrites its record within this time

@@ -21,6 +21,7 @@ from distsgd.integrations.accelerate.split import SplitAccelerator, as_on_first_
 from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.elastic.sources import length_of
 from distsgd.integrations.elastic.team import ONLY_ONE, Team
+from distsgd.integrations.muting.stages import MUTING
 from distsgd.integrations.parts import put_inside
 from distsgd.integrations.patching import surround, surround_all
 from distsgd.integrations.script_loop import ending
@@ -77,6 +78,7 @@ class ElasticAccelerator:
             "check_trigger": self._on_any_machine,
             "wait_for_everyone": self._at_the_end,
             "end_training": self._finishing,
+            "log": _unless_muted,
         }
         surround_all(accelerator, arounds)
         accelerator.prepare = self.prepare
@@ -224,7 +226,10 @@ class ElasticAccelerator:
         is_set = check_trigger()
         if self.loop is None or self.loop.participant.is_over:
             return is_set
-        return self.loop.participant.phase is not Phase.BEHIND and any(self.loop.participant.gather(is_set).values())
+        participant = self.loop.participant
+        if participant.phase is Phase.BEHIND:
+            return False
+        return any(participant.gather(is_set and not participant.is_added).values())
 
     def _at_the_end(self, wait: Callable[[], None]) -> None:
         if self.loop is not None and self.loop.is_at_total and self.loop.has_stepped:
@@ -234,6 +239,11 @@ class ElasticAccelerator:
     def _finishing(self, end_training: Callable[[], None]) -> None:
         ending.end_training()
         end_training()
+
+
+def _unless_muted(log: Callable[..., None], *arguments: Any, **options: Any) -> None:
+    if not MUTING.is_muted:
+        log(*arguments, **options)
 
 
 def _model_of(optimizer: Optimizer, models: Sequence[nn.Module]) -> nn.Module:

@@ -10,6 +10,7 @@ from typing import Any
 from accelerate import Accelerator
 
 from distsgd.integrations import one_world, rank_files
+from distsgd.integrations.muting.stages import MUTING
 from distsgd.integrations.parts import all_averaged
 from distsgd.integrations.script_loop.earlier_files import numbers_in
 from distsgd.integrations.script_loop.loop import ScriptLoop
@@ -142,6 +143,8 @@ def _averaged(accelerator: Accelerator, call: str) -> Iterator[bool]:
 
 
 def _is_behind(loop: ScriptLoop, folder: Any) -> bool:
+    if MUTING.is_muted:
+        return False
     if loop.is_behind:
         log.warning("distsgd: saves nothing for an epoch that the training has already left")
         if loop.participant.processes.rank == 0:
@@ -151,7 +154,7 @@ def _is_behind(loop: ScriptLoop, folder: Any) -> bool:
 
 def _would_overwrite(loop: ScriptLoop, folder: Any) -> bool:
     """A script that has missed steps counts again through the names of its earlier checkpoints."""
-    if not (saved := rank_files.read(Path(folder), 0) if folder else {}):
+    if MUTING.is_muted or not (saved := rank_files.read(Path(folder), 0) if folder else {}):
         return False
     state = saved["optimizers"][-1][KEY]
     is_named_by_it = not numbers_in(Path(Path(folder).name)).isdisjoint({state["steps"], saved.get("batches")})

@@ -2,6 +2,7 @@
 
 import os
 import statistics
+import weakref
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -21,8 +22,10 @@ from distsgd.core.script_process import training_number
 from distsgd.errors import require
 from distsgd.integrations import own_order
 from distsgd.integrations.elastic.output_folder import own_folder
+from distsgd.integrations.muting.stages import MUTING
 from distsgd.integrations.parts import with_length, with_outside
 from distsgd.own_loop.optimizer import DistributedOptimizer, participant_of
+from distsgd.own_loop.participant.terms import Phase
 from distsgd.own_loop.watch import log
 
 ONLY_ONE = "with elastic, only one can train", "join them into one, or write your own loop"
@@ -62,6 +65,8 @@ class Team:
 
     def own_folder(self, folder: Path, claims: bool) -> Path:
         """Return where this machine may keep the checkpoints that are meant for this folder."""
+        if self.joined and self.splits and not self.joined.own_files:  # only the owner of the job writes there
+            claims = False
         if self.joined:  # machines may spell the place differently, but give its folder the same name
             return own_folder(folder, Path(self.joined.folder).parent.name, self.joined.rank, claims)
         return own_folder(folder, str(self.settings["elastic"]), self.settings["rank"], claims)
@@ -80,6 +85,8 @@ class Team:
         wrapped = DistributedOptimizer(
             optimizer, with_outside(model, optimizer), self.method, worker=worker, **settings
         )
+        participant = weakref.ref(participant_of(wrapped))
+        MUTING.is_in_step = lambda: getattr(participant(), "phase", None) is Phase.COMPUTING
         if self.has_own_data:
             participant_of(wrapped).shares.make_own()
         return wrapped

@@ -22,7 +22,8 @@ from distsgd.integrations.lightning.best_checkpoint import mark_of, save_final_m
 from distsgd.integrations.lightning.counters import Counters
 from distsgd.integrations.lightning.shards import ShardedCheckpoints, saves_folders
 from distsgd.integrations.lightning.split import SplitFit, in_steps
-from distsgd.integrations.parts import by_class, copies_in, mean_of
+from distsgd.integrations.muting.stages import MUTING
+from distsgd.integrations.parts import agreed_on, by_class, copies_in, mean_of
 from distsgd.integrations.patching import surround
 from distsgd.own_loop.optimizer import participant_of
 from distsgd.own_loop.participant.participant import Participant
@@ -43,7 +44,7 @@ class IsOverError(Exception):
 
 def attach(trainer: Any, team: Team) -> None:
     """Make the trainer's next `fit()` that of one of several machines."""
-    package = type(trainer.fit_loop).__module__.partition(".loops.")[0]
+    package = _package_of(trainer)
     supported.check(package.partition(".")[0], trainer, is_elastic=True)
     for kind in type(trainer.strategy).__mro__:
         checks.check_backend("strategy", type(trainer.strategy).__name__, STRATEGIES.get(kind.__name__, ""))
@@ -78,6 +79,7 @@ class ElasticFit:
         self._resumed_best: list[str] = []  # what the script's own checkpoint names
         self._split = SplitFit(trainer, self.on_train_batch_start) if team.splits else None
         self._shards = ShardedCheckpoints(trainer)
+        surround(trainer.strategy, "setup_environment", self._before_loggers)
         surround(trainer.strategy, "process_dataloader", self._share_data)
         surround(trainer.precision_plugin, "backward", self._backward)
         surround(trainer.precision_plugin, "optimizer_step", self._step_in_any_case)
@@ -132,12 +134,20 @@ class ElasticFit:
 
     def on_train_batch_start(self, *_: Any) -> None:
         self._agreed.clear()
-        while (turn := self.participant.begin_step()) is not Turn.COMPUTE:  # a jump has set the counters already
+        while (turn := self._begin_step()) is not Turn.COMPUTE:  # a jump has set the counters already
             if turn is Turn.END:
                 Counters(self.trainer).set_steps(self.participant.completed_steps)
                 raise IsOverError
             if turn is Turn.TRIAL and self._split:
                 self._split.time_passes()
+
+    def _begin_step(self) -> Turn:
+        participant = self.participant
+        turn = participant.begin_step()
+        if turn is not Turn.TRIAL:
+            MUTING.follow(participant.is_added, has_begun=participant.completed_steps > 0)
+            _follow_muting(self.trainer)
+        return turn
 
     def on_before_backward(self, _trainer: Any, _module: Any, loss: Any) -> None:
         self.participant.note_loss(loss)
@@ -169,6 +179,14 @@ class ElasticFit:
     def on_exception(self, *_: Any) -> None:
         if self._stage is not Stage.PREPARING:
             self.participant.close()
+
+    def _before_loggers(self, set_up: Callable[[], None]) -> None:
+        set_up()
+        _follow_muting(self.trainer)
+
+    def teardown(self, trainer: Any, *_: Any, **__: Any) -> None:
+        """The script saves its result on each machine."""
+        _set_rank(trainer, trainer.global_rank)
 
     def _backward(self, backward: Callable[..., None], loss: Any, *arguments: Any, **options: Any) -> None:
         if self._split:
@@ -231,7 +249,11 @@ class ElasticFit:
     def _agree_on_metrics(self) -> None:
         self._agreed.clear()
         own = dict(self.trainer.callback_metrics)
-        means = mean_of(self.participant, own)
+        means = agreed_on(self.participant, own)
+        if self.participant.owner is not None:  # what training_step logs covers only each machine's samples
+            logged = {each.meta.name for each in self.trainer.fit_loop.epoch_loop._results.values()}
+            partial = {key: each for key, each in own.items() if {key, key.rpartition("_")[0]} & logged}
+            means |= mean_of(self.participant, partial)
         self._agreed.update({key: torch.full_like(torch.as_tensor(own[key]), mean) for key, mean in means.items()})
 
     def _until_over(self, advance: Callable[[], None]) -> None:
@@ -247,6 +269,20 @@ class ElasticFit:
             trainer.should_stop = self.participant.request_stop(trainer.should_stop)
             if trainer.should_stop:
                 self._stage = Stage.ENDING
+
+
+def _follow_muting(trainer: Any) -> None:
+    """Lightning's loggers only work in the main process of the job. On an added machine, none is."""
+    _set_rank(trainer, trainer.global_rank + MUTING.is_added)
+
+
+def _set_rank(trainer: Any, rank: int) -> None:
+    if MUTING.is_possible:
+        import_module(f"{_package_of(trainer)}.utilities").rank_zero_only.rank = rank
+
+
+def _package_of(trainer: Any) -> str:
+    return type(trainer.fit_loop).__module__.partition(".loops.")[0]
 
 
 def _overlay_metrics(connector: Any, agreed: dict[str, torch.Tensor]) -> None:

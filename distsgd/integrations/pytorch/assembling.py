@@ -103,6 +103,8 @@ def assemble(found: Found) -> Parts:
     accumulation = (loader and finding.number(finding.ACCUMULATION)) or 1
     loop = ScriptLoop(participant, feed, length, accumulation, Replay(progress.resumed_at))
     loop.sees_all_saves = True
+    if team.splits:
+        feed.position.best_values.add_sums(found.loop.sums)
     loop.counters = *COUNTERS, *found.loop.counters
     stepping = Stepping(loop, passes, found.optimizers)
     loop.on_batch = partial(setattr, stepping, "ends_epoch")

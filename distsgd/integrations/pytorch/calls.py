@@ -8,9 +8,10 @@ from typing import Any
 
 from distsgd.core.joined import noting_refusals
 from distsgd.integrations import patching
+from distsgd.integrations.muting import file_calls
 from distsgd.integrations.patching import Around
 
-PASSING_ON = __name__, patching.__name__, "distsgd.integrations.script_loop.earlier_files"
+PASSING_ON = __name__, patching.__name__, file_calls.__name__, "distsgd.integrations.script_loop.earlier_files"
 
 
 def is_scripts(frame: FrameType | None) -> bool:

@@ -7,7 +7,7 @@ from typing import Any
 from torch.optim import Optimizer
 from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
 
-from distsgd.integrations.parts import mean_of
+from distsgd.integrations.parts import agreed_on
 from distsgd.integrations.pytorch import finding
 from distsgd.integrations.schedule_lengths import likely_length
 from distsgd.integrations.script_loop.loop import Place, ScriptLoop
@@ -44,8 +44,8 @@ class Schedules:
         if loop.is_behind:  # it has got the others' state
             return
         if isinstance(scheduler, ReduceLROnPlateau) and arguments:  # a training loss differs between machines
-            mean = mean_of(loop.participant, {"metric": float(arguments[0])})
-            arguments = mean.get("metric", arguments[0]), *arguments[1:]
+            agreed = agreed_on(loop.participant, {"metric": float(arguments[0])})
+            arguments = agreed.get("metric", arguments[0]), *arguments[1:]
         must_hurry = scheduler in self._too_long and loop.place in (Place.IN_BATCH, Place.IN_IDLE_BATCH)
         if must_hurry and arguments and type(arguments[0]) is int and abs(arguments[0] - loop.counted) <= 1:
             arguments = (round(arguments[0] * self.shorter),)

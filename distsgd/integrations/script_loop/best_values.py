@@ -5,7 +5,7 @@ overwrite its best checkpoint, or stop because nothing improves.
 """
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from numbers import Real
 from typing import Any
 
@@ -13,7 +13,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from distsgd.core.variables import DICTS, HOLDERS, LIBRARIES, each_scope, members_of, set_values, values_of
+from distsgd.core.variables import DICTS, HOLDERS, LIBRARIES, each_scope, members_of, set_values, values_of, variables
 
 NAMES = re.compile(r"(^|_)(best|lowest|min_val|max_val|bad|stale|patience|wait$|trigger_times)|improv|early_?stop")
 STOPPER = re.compile("EarlyStop|Stopper")  # all numbers in an object of such a class count
@@ -32,12 +32,20 @@ class BestValues:
         each_scope(lambda scope: paths.extend(_paths(scope)))
         self._initial = values_of(paths)
         self._changed: dict[str, Any] = {}
+        self._sums: dict[str, Any] = {}
+
+    def add_sums(self, paths: Sequence[str]) -> None:
+        """Restore these too, such as the running sum of an epoch's losses, and the numbers of any `AverageMeter`."""
+        meters = [name for name, each in variables().items() if type(each).__name__.endswith("Meter")]
+        members = [f"{name}.{key}" for name, each in values_of(meters).items() for key in members_of(each)]
+        self._sums = {path: each for path, each in values_of([*paths, *members]).items() if _is_number(each)}
 
     def note(self) -> None:
         """Call this just before a step begins."""
         for path, value in values_of([*self._initial]).items():
             if _is_number(value) and (path in self._changed or value is not self._initial[path]):
                 self._changed[path] = value
+        self._sums |= {path: _copied(each) for path, each in values_of([*self._sums]).items() if _is_number(each)}
 
     def reset(self) -> None:
         """Call this before each batch that trains nothing, so that the next evaluation looks like the first."""
@@ -45,7 +53,9 @@ class BestValues:
 
     def restore(self) -> None:
         """Call this when the script has caught up."""
-        set_values(self._changed)
+        now = values_of([*self._sums])
+        sums = {path: _like(now[path], each) for path, each in self._sums.items() if path in now}
+        set_values(self._changed | sums)
 
     def notice(self) -> str:
         """Return what the user must know before the script passes through its missed evaluations."""
@@ -53,13 +63,29 @@ class BestValues:
         return RESTORES % (f"only {names}" if names else "nothing, because it has seen no best score change")
 
     def state_dict(self) -> dict[str, Any]:
-        values = self._changed.items()
-        numbers = {path: each.item() if isinstance(each, Tensor | np.generic) else each for path, each in values}
-        return {"numbers": numbers, "tensors": [path for path, each in values if isinstance(each, Tensor)]}
+        return _packed(self._changed) | ({"sums": _packed(self._sums)} if self._sums else {})
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
-        tensors = {path: torch.tensor(state["numbers"][path]) for path in state["tensors"]}
-        self._changed = state["numbers"] | tensors
+        self._changed = _unpacked(state)
+        self._sums = _unpacked(state["sums"]) if "sums" in state else {}
+
+
+def _copied(number: Any) -> Any:
+    """A script adds to a tensor in place."""
+    return number.detach().clone() if isinstance(number, Tensor) else number
+
+
+def _like(now: Any, number: Any) -> Any:
+    return number.to(now.device, copy=True) if isinstance(now, Tensor) and isinstance(number, Tensor) else number
+
+
+def _packed(values: Mapping[str, Any]) -> dict[str, Any]:
+    numbers = {path: each.item() if isinstance(each, Tensor | np.generic) else each for path, each in values.items()}
+    return {"numbers": numbers, "tensors": [path for path, each in values.items() if isinstance(each, Tensor)]}
+
+
+def _unpacked(state: Mapping[str, Any]) -> dict[str, Any]:
+    return dict(state["numbers"]) | {path: torch.tensor(state["numbers"][path]) for path in state["tensors"]}
 
 
 def _paths(scope: Mapping[str, Any], prefix: str = "", takes_all: bool = False) -> Iterator[str]:
@@ -71,18 +97,18 @@ def _paths(scope: Mapping[str, Any], prefix: str = "", takes_all: bool = False) 
             yield prefix + name
         elif _holds_only_scores(name, value) and not takes_all:
             yield from _paths(members_of(value), f"{prefix}{name}.", takes_all=True)
-        elif not prefix and (name in HOLDERS or _may_hold_scores(value)):
+        elif not prefix and (name in HOLDERS or may_hold_scores(value)):
             yield from _paths(members_of(value), f"{name}.")
 
 
 def _holds_only_scores(name: str, value: object) -> bool:
     """Examples are an `EarlyStopping`, and `best = {"loss": inf}`."""
     if type(value) in DICTS:
-        return bool(NAMES.search(name.lower())) and _may_hold_scores(value)
+        return bool(NAMES.search(name.lower())) and may_hold_scores(value)
     return bool(STOPPER.search(type(value).__name__))
 
 
-def _may_hold_scores(value: object) -> bool:
+def may_hold_scores(value: object) -> bool:
     """The objects of torch, such as ReduceLROnPlateau, are restored by their own state."""
     if type(value) in DICTS:
         return len(members_of(value)) <= MOST_KEYS

@@ -5,7 +5,8 @@ from functools import cache
 
 import torch.distributed as dist
 
-from distsgd.core.script_process import has_ended_on_purpose
+from distsgd.core.script_process import has_ended_on_purpose, is_explained
+from distsgd.errors import ConfigError
 from distsgd.integrations.script_loop.exits import Exit, at_exit
 from distsgd.integrations.script_loop.loop import TOTAL, ScriptLoop
 from distsgd.own_loop.optimizer import DistributedOptimizer
@@ -49,6 +50,13 @@ def _listen() -> None:
 
 
 def _exit(how: Exit) -> None:
+    try:
+        _end_all(how)
+    except ConfigError as error:  # Python would print a traceback
+        is_explained(error)
+
+
+def _end_all(how: Exit) -> None:
     for loop in [*_RUNNING]:
         participant = loop.participant
         is_one_process = participant.processes.count == 1
@@ -69,9 +77,10 @@ def _exit_in_doubt(loop: ScriptLoop) -> None:
     """Without the exit code, the best sign of a regular end is that all machines exit together."""
     participant = loop.participant
     exiting = [*participant.gather("exits").values()].count("exits")
-    if participant.processes.of_first(exiting < participant.present):
+    is_alone = participant.processes.of_first(exiting < participant.present)
+    if is_alone and participant.owner != participant.rank:
         participant.say(UNKNOWN_EXIT)
-    elif participant.completed_steps >= (loop.length.steps or 0):
+    elif not is_alone and participant.completed_steps >= (loop.length.steps or 0):
         _finish(loop)
     else:
         participant.report_end()

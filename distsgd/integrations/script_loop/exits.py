@@ -3,13 +3,17 @@
 import atexit
 import builtins
 import dis
+import gc
+import inspect
 import sys
 import threading
 from collections.abc import Callable
 from enum import Enum, auto
 from functools import cache
+from types import TracebackType
 from typing import Any
 
+from distsgd.core.variables import script_frames
 from distsgd.integrations.patching import surround
 
 
@@ -34,6 +38,16 @@ def noted_codes() -> list[Any]:
         if hasattr(module, name):
             surround(module, name, note)
     return codes
+
+
+def is_raising() -> bool:
+    """Return whether an error is leaving a loop of the script. The generator that this closes is not told why."""
+    frame = next((each for each in script_frames() if not each.f_code.co_flags & inspect.CO_GENERATOR), None)
+    if frame is None:
+        return False
+    raises_again = "RAISE" in dis.opname[frame.f_code.co_code[frame.f_lasti]]
+    traces = (each for each in gc.get_referrers(frame) if isinstance(each, TracebackType))
+    return raises_again or any(each.tb_lasti == frame.f_lasti for each in traces)
 
 
 def at_exit(call: Callable[[Exit], None]) -> None:

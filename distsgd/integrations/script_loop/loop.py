@@ -15,7 +15,10 @@ from typing import Any, NamedTuple
 from distsgd.core.joined import joined
 from distsgd.core.variables import COUNTERS, number_named, set_counter
 from distsgd.errors import LoopError
+from distsgd.integrations.muting.stages import MUTING
+from distsgd.integrations.script_loop import false_lists
 from distsgd.integrations.script_loop.earlier_files import EarlierFiles, numbers_in
+from distsgd.integrations.script_loop.exits import is_raising
 from distsgd.integrations.script_loop.feeds import Feed
 from distsgd.integrations.script_loop.feeds import Position as Position
 from distsgd.integrations.script_loop.replay import Replay
@@ -79,6 +82,7 @@ class ScriptLoop:
         self._entered_at = 0  # the step of its start, its checkpoint or its last return
         self._yielded = 0  # the batches of the script's current loop
         self._may_skip = 0  # the batches that a script may pass over by itself, after it has resumed
+        self._lists: dict[str, int] | None = None  # the lengths of the script's, before a replay
         self._turn = Turn.COMPUTE  # the last
         self._save_periods = [period for name in SAVE_PERIODS if (period := number_named([name]))]
 
@@ -209,6 +213,8 @@ class ScriptLoop:
 
     def _must_stay(self, path: Path) -> bool:
         """A script may also save under the name of a step that it counts again."""
+        if MUTING.is_muted:
+            return False
         is_inside = self.place in (Place.IN_BATCH, Place.IN_IDLE_BATCH)
         is_recounted = is_inside and self._lags and self.counted in numbers_in(Path(path.name))
         return is_recounted or (not self.has_stepped and self.must_keep(path))
@@ -275,7 +281,17 @@ class ScriptLoop:
     def _begin_idle_batch(self, is_last: bool) -> None:
         if self.is_behind:  # after the training, early stopping may be the script's only end
             self.position.best_values.reset()
+        self.participant.note_replay()
+        MUTING.follow(self.participant.is_added, is_replay=self.jumped_to is not None and not self._is_at_last_batch)
         self.on_batch(is_last)
+
+    @property
+    def _is_at_last_batch(self) -> bool:
+        """Whether the script has passed through a finished training, so that it now sees the true weights."""
+        steps = self.participant.completed_steps
+        place = self._replay.place if self._replay and self._replay.place else self._end
+        has_passed = place >= self.position.batches or self.counted + 1 >= steps
+        return has_passed and (self.participant.is_over or self.is_at_total)
 
     def _break_off(self, has_trained: bool) -> None:
         """Without a step, the script has only looked at a batch."""
@@ -287,7 +303,8 @@ class ScriptLoop:
         if not has_trained and self._replay and self._replay.place:
             self._replay.place -= self._yielded
         self.place = Place.AFTER_BREAK if has_trained else Place.BETWEEN_EPOCHS
-        self.show_average()
+        if not is_raising():  # the others, and this machine's other processes, may be waiting for its gradient
+            self.show_average()
 
     def _may_train(self) -> bool:
         """Return whether the script trains on another batch of its epoch now."""
@@ -320,6 +337,7 @@ class ScriptLoop:
         if before is Phase.BEHIND:
             self.position.best_values.restore()
         steps = self.participant.completed_steps
+        self._follow_muting(turn, before)
         if turn in (Turn.JUMP, Turn.END) and before not in (Phase.FINISHED, Phase.LEFT):
             self.jumped_to = self._entered_at = steps
             self.files.guard()
@@ -341,6 +359,22 @@ class ScriptLoop:
         elif before is Phase.WAITING and self._replay and turn is Turn.COMPUTE and not steps:
             self._replay.resumed_at()  # it refuses a script that begins elsewhere than the others
         return turn
+
+    def _follow_muting(self, turn: Turn, before: Phase) -> None:
+        participant = self.participant
+        if turn is Turn.TRIAL or before in (Phase.FINISHED, Phase.LEFT) or not MUTING.is_possible:
+            return
+        is_replay = turn is not Turn.COMPUTE
+        MUTING.follow(participant.is_added, has_begun=participant.completed_steps > 0, is_replay=is_replay)
+        if is_replay:
+            self._lists = self._lists or false_lists.lengths_of_lists()
+        elif self._lists is not None:
+            self._name_false_lists()
+
+    def _name_false_lists(self) -> None:
+        if names := false_lists.grown_since(self._lists or {}):
+            self.participant.say(false_lists.FALSE % ", ".join(names))
+        self._lists = None
 
     def _set_counter(self, steps: int, head_start: int) -> None:
         for ahead in (0, head_start):

@@ -20,6 +20,7 @@ from distsgd.errors import LoopError, require
 from distsgd.integrations.elastic.sources import Indexed, length_of
 from distsgd.integrations.split.data import IndexedData, StreamedData
 from distsgd.integrations.split.partial_values import partial_values
+from distsgd.integrations.split.probing import Probing
 from distsgd.own_loop.fingerprints import fingerprint
 from distsgd.own_loop.participant.participant import Participant
 from distsgd.own_loop.split import losses
@@ -74,6 +75,7 @@ class Passes:
         self.terms = Terms(shape=self.shape, own=self.own, is_free=True, find_cutting=lambda: self.looks.cutting)
         self.scale = accumulation / self.shape.accumulation  # the framework divides each loss by its own accumulation
         self.current: Pass | None = None
+        self.probing: Probing | None = None  # until the first pass of a checking step has had its backward pass
         self.work = Work([], [], [], 0.0)
         self.left = 0
         self.accumulated = 0  # the batches of this step on each process of the first machine
@@ -103,6 +105,7 @@ class Passes:
         together = math.lcm(data.repeats, accumulation) // accumulation if data.repeats > 1 or data.has_groups else 0
         self.terms.grain *= not self._is_stream
         self.terms.allows_larger_pass = False
+        self.terms.has_probes = True
         self.terms.together = together
         self.participant = participant
         self.split = participant.split(self.terms, self._settings)
@@ -133,6 +136,7 @@ class Passes:
         self.data.enter(epoch, needed, self.split, self.participant)
         self.work = work = self.split.share(next(steps_from(first)), was_read=self.terms.reads_ahead and place > 0)
         self._forecast = lambda: self.split.forecast(steps_from(first + count))
+        self.probing = Probing(self.split, self.data, work.probe) if work.probe else None
         self.data.expect(work.batches, self._forecast, self.split.is_plain)
         self.accumulated = min(count, end - first)
         self.left = len(work.batches)
@@ -168,6 +172,10 @@ class Passes:
         self._look_for_gap()
         self.current = Pass(self._read.popleft(), len(self.work.batches[number]), number)
         self._latest.append(self.current)
+        if number:
+            self.probing = None
+        elif self.probing:
+            self.probing.begin()
         if not (number or self.split.is_alone or self.is_idle) and self._marked_steps < MARKED_STEPS:
             self._marked_steps += 1
             self.split.dealer.mark = _mark_of(self.current)
@@ -211,7 +219,7 @@ class Passes:
             self.data.order.epoch = -1
 
     def abandon(self) -> None:
-        self.current = None
+        self.current = self.probing = None
         self.left = 0
         self._latest.clear()
         self.split.abandon()
@@ -247,6 +255,8 @@ class Passes:
         """Learn from the script's own loss how its batches can be cut."""
         if (current := self.current) is None or not loss.grad_fn:
             return
+        if self.probing:
+            self.probing.loss = loss
         size = self.shape.batch_size
         self.looks.look_at(loss, current.batch, current.samples, self._may_differentiate)
         if self._cutting.loss == Loss.MEAN and current.samples != size and self._divides_by_setting is None:
@@ -290,8 +300,13 @@ class Passes:
         if self._cutting.has_class_weights and loss.grad_fn:
             self._class_weights = class_weights_of(loss)
         weight = self._weight_of(self.current.number)
+        probing = self.probing
+        self.probing = None
         with self.participant.accumulating() if self.left else nullcontext():
-            if self.is_idle and self.terms.needs_graph:
+            if probing and loss.grad_fn and not self.current.is_stand_in:
+                probing.loss = probing.loss if unscaled is None else unscaled
+                probing.backward(lambda factor: backward(loss * factor), loss, None if self.is_idle else weight)
+            elif self.is_idle and self.terms.needs_graph:
                 backward(loss * 0)
             elif self.is_idle:
                 release(loss, self._may_differentiate)

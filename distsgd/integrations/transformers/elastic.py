@@ -22,9 +22,11 @@ from transformers.trainer import TRAINER_STATE_NAME
 from distsgd.integrations.elastic.best_files import in_other_starts, share_files
 from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.elastic.team import Team
-from distsgd.integrations.parts import by_class, mean_of, put_inside
+from distsgd.integrations.muting.stages import MUTING
+from distsgd.integrations.parts import agreed_on, by_class, put_inside
 from distsgd.integrations.patching import patched, surround, surround_all
 from distsgd.integrations.transformers.counters import Counters, best_folder, has_best
+from distsgd.integrations.transformers.reporting import follow_muting
 from distsgd.integrations.transformers.settings import check_arguments, compared
 from distsgd.integrations.transformers.split import SplitTrainer
 from distsgd.integrations.transformers.stop_checkpoint import save_at_stop
@@ -112,7 +114,8 @@ class ElasticTrainer(TrainerCallback):
     def on_train_begin(self, *_: Any, **__: Any) -> None:
         """After a jump, other callbacks may still reset their states. `on_step_begin` restores those."""
         if self._stage is Stage.TRAINING:
-            self._begin_step()
+            self._begin_step(has_begun=False)
+        follow_muting(self.trainer, has_begun=False)
         self._stage = Stage.TRAINING
 
     def on_step_begin(self, *_: Any, **__: Any) -> None:
@@ -137,12 +140,14 @@ class ElasticTrainer(TrainerCallback):
         files = next((each.glob("*") for each in folders if has_best(self.trainer, each)), ())
         return [each for each in files if each.is_file() and not NOT_WEIGHTS.fullmatch(each.name)]
 
-    def _begin_step(self) -> None:
+    def _begin_step(self, has_begun: bool = True) -> None:
         assert self._loader is not None
         state = self.trainer.state
         before = state.global_step
         while (turn := self.participant.begin_step()) is Turn.TRIAL and self._split:
             self._split.time_passes()
+        MUTING.follow(self.participant.is_added, has_begun=self.participant.completed_steps > 0)
+        follow_muting(self.trainer, has_begun)
         if turn is Turn.END:
             state.global_step = state.max_steps
             state.best_model_checkpoint = None
@@ -235,7 +240,7 @@ class ElasticTrainer(TrainerCallback):
     def _agree_on_metrics(self, evaluate: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         output = evaluate(*arguments, **options)
         if self.optimizer is not None and self.participant.shows_average and output.metrics:
-            output.metrics.update(mean_of(self.participant, output.metrics))
+            output.metrics.update(agreed_on(self.participant, output.metrics))
         return output
 
     def _agree_on_end(self, log_save_evaluate: Callable[..., None], *arguments: Any, **options: Any) -> None:

@@ -74,7 +74,7 @@ class SplitTrainer:
             passes.backward(lambda weighted: plain(weighted, **options), loss)
 
         batch = passes.take()
-        if passes.is_idle:
+        if passes.is_idle and not passes.probing:
             backward(torch.zeros((), device=trainer.args.device))
             return
         trainer.current_gradient_accumulation_steps = passes.accumulated

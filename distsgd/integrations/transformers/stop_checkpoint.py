@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from distsgd.integrations.elastic.team import Team
+from distsgd.integrations.muting.stages import MUTING
 from distsgd.integrations.patching import patched
 from distsgd.own_loop.participant.participant import Participant
 
@@ -18,6 +19,8 @@ RESUMABLE = {"save_only_model": False, "push_to_hub": False, "save_strategy": "n
 
 def save_at_stop(trainer: Any, team: Team, participant: Participant) -> None:
     """All processes of a machine call this together, while the model shows the average."""
+    if MUTING.is_muted:
+        return
     output = Path(trainer.args.output_dir)
     draft = output / f".distsgd-draft-{participant.rank}"
     name = f"checkpoint-{trainer.state.global_step}"

@@ -22,6 +22,7 @@ from distsgd.errors import ConfigError
 from distsgd.own_loop.averaging import Weights, own_weights
 from distsgd.own_loop.earlier_rule import continuing
 from distsgd.own_loop.elastic import scalers
+from distsgd.own_loop.elastic.ownership import Ownership
 from distsgd.own_loop.elastic.side_state import SideState
 from distsgd.own_loop.method import AUTO
 from distsgd.own_loop.placing import on_gpu, placed, with_own_switches
@@ -77,12 +78,14 @@ class Handover:
         self.stepper, self.settings = stepper, settings
         self.shared: Sequence[Stateful] = ()
         self.side = SideState(stepper)
+        self.ownership: Ownership | None = None
 
     def state(self, is_light: bool = False) -> State:
         transport = self.stepper.reduction.transport
         assert transport is not None
         state = pack(self.stepper, transport, self.shared, is_light)
         weights = *state["weights"], self.side.changed_frozen()
+        state |= {"owner": self.ownership.rank} if self.ownership else {}
         return state | {"weights": weights, "side": self.side.state_dict(), "settings": self.settings}
 
     def light_state(self) -> State:

@@ -60,18 +60,11 @@ def who_comes(membership: Membership) -> list[int] | None:
 
 def end_for_all(membership: Membership, step: int) -> list[int]:
     """Leave out the members that train on beyond this worker's end, and return them. They take its final model."""
-    own = membership.activity
     why = f"the script of worker {membership.rank} {HAS_ENDED} at step {step}"
-
-    def trains_on(status: dict[str, Any]) -> bool:
-        """All scripts may end inside a step that they have begun, as after a batch that they only accumulate."""
-        other = Activity.of(status)
-        has_sent_more = other.begun > max(own.begun, step) or other.last_sum > max(own.last_sum, [step + 1])
-        return other.meeting > own.meeting or has_sent_more or status.get("step", 0) > membership.step
 
     def verdict() -> list[int] | None:
         missing = _missing(membership)
-        return [*missing] if all(map(trains_on, missing.values())) else None
+        return [*missing] if all(_trains_on(membership, each, step) for each in missing.values()) else None
 
     before = membership.over_link(lambda: membership.view.members)
     while membership.local.rank == 0 and (ranks := membership.wait(verdict, "the others to end too")):
@@ -85,6 +78,29 @@ def end_for_all(membership: Membership, step: int) -> list[int]:
     return [rank for rank in before if rank not in membership.view.members and HAS_ENDED in membership.stored.why]
 
 
+def ends_too(membership: Membership, rank: int, step: int) -> bool:
+    """Wait until this member has come to the end as well, is gone, or trains on. Return False in the last case."""
+
+    def verdict() -> bool | None:
+        if (status := _missing(membership).get(rank)) is None:
+            return True
+        return False if _trains_on(membership, status, step) else None
+
+    is_first = membership.local.rank == 0
+    return membership.local.of_first(is_first and membership.wait(verdict, "the first machine to end too"))
+
+
+def _trains_on(membership: Membership, status: dict[str, Any], step: int) -> bool:
+    """All scripts may end inside a step that they have begun, as after a batch that they only accumulate."""
+    other = Activity.of(status)
+    is_ahead = other.meeting > membership.activity.meeting or status.get("step", 0) > membership.step
+    return is_ahead or _has_sent_more(membership.activity, other, step)
+
+
+def _has_sent_more(own: Activity, other: Activity, step: int) -> bool:
+    return other.begun > max(own.begun, step) or other.last_sum > max(own.last_sum, [step + 1])
+
+
 def _missing(membership: Membership) -> dict[int, dict[str, Any]]:
     """Return the statuses of the members that have not announced this worker's meeting."""
     names = {rank: name for rank, name in membership.current().members.items() if name != membership.name}
@@ -96,4 +112,4 @@ def _is_past(membership: Membership, status: dict[str, Any]) -> bool:
     own = membership.activity
     other = Activity.of(status)
     step = own.meeting[0]
-    return other.meeting > own.meeting or other.begun > max(own.begun, step) or status.get("step", 0) > step
+    return other.meeting > own.meeting or _has_sent_more(own, other, step) or status.get("step", 0) > step

@@ -23,6 +23,7 @@ from distsgd.core.elastic.settings import PeerSettings, named
 from distsgd.core.elastic.soundness import size_of
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.environment import env
+from distsgd.core.joined import SPLIT
 from distsgd.core.meeting import places
 from distsgd.core.meeting.bucket import Bucket
 from distsgd.core.meeting.client import Client
@@ -35,6 +36,7 @@ from distsgd.own_loop.elastic import final_state, fitting, handover, meetings, s
 from distsgd.own_loop.elastic.flags import Flags
 from distsgd.own_loop.elastic.kept_final import KeptFinal
 from distsgd.own_loop.elastic.notices import Notices
+from distsgd.own_loop.elastic.ownership import Ownership
 from distsgd.own_loop.elastic.place import Place
 from distsgd.own_loop.elastic.quorum import Quorum
 from distsgd.own_loop.elastic.trainings import FINAL as FINAL
@@ -81,6 +83,9 @@ class ElasticLoop:
         self.has_own_data = False
         self.meets_any = False  # it averages with those who come, even if others do not
         self.final_copies: list[Tensor] | None = None  # those of `finish()`, if it has taken the others' final model
+        self.ownership: Ownership | None = None  # with a growing batch, all workers are equal
+        if place.joined and place.joined.batch == SPLIT:
+            self._use_owner()
         if place.joined and place.joined.own_data:
             self.use_own_data()
         self.save_by_s = env.now() + timing.UNSAVED_S if isinstance(place.store, Bucket) else None
@@ -183,6 +188,15 @@ class ElasticLoop:
         self.stepper.reduction.is_split = self.worker.compresses_early = True
         self.stepper.shares.is_used = False
         self.stepper.shares.per_step = 0
+        self._use_owner()
+
+    def _use_owner(self) -> None:
+        self.ownership = self.handover.ownership = self.ownership or Ownership(self.place, partial(say, self.stepper))
+
+    @property
+    def is_added(self) -> bool:
+        """Whether another machine owns the job."""
+        return self.ownership is not None and not self.ownership.is_mine
 
     @property
     def is_split(self) -> bool:
@@ -252,12 +266,23 @@ class ElasticLoop:
             sharing.compare(stepper.shares, transport.membership, self.lifecycle.has_met, self.has_own_data)
         if may_admit:
             self.lifecycle.admit()
+        if self.ownership and may_admit:
+            self.ownership.wait_for_first(transport.membership, partial(self._admit_again, flags), self._must_go)
+        if self.ownership:
+            self.ownership.follow(transport.membership, worker.step)
         if self._shares_data and (may_admit or flags.has_other_members):
             sharing.follow(stepper.shares, transport.membership)
         if stepper.chooser:
             if stepper.chooser.may_communicate and len(transport.membership.view.members) > 1:
                 meetings.announce(transport.membership, worker.step, meetings.Purpose.CHOOSE)  # ends a lone save's wait
             stepper.chooser.advance()
+
+    def _admit_again(self, flags: Flags) -> None:
+        if self.lifecycle.between_steps(flags.readiness):
+            self.lifecycle.admit()
+
+    def _must_go(self) -> bool:
+        return bool(self.notices.held) or self.place.must_exit
 
     def finish(self, copies: Sequence[Tensor] = (), sent_away: Sequence[int] = ()) -> None:
         """Complete the last round among those who are present. All take the model that the first of them writes."""
@@ -340,11 +365,8 @@ class ElasticLoop:
         is_filled = worker.step > 0 or any(each.state for each in stepper.inner.optimizers)
         make_room = self._make_room if is_filled else None
 
-        def must_exit() -> bool:
-            return bool(launched and (launched.must_leave or (peer.seats and peer.seats.must_stop)))
-
         def is_over() -> bool:
-            if must_exit():
+            if self.place.must_exit:
                 return True
             is_superseded = not launched and last_training(training.store).number > training.number
             must_load = quorum.may_load and quorum.is_asked
@@ -366,7 +388,7 @@ class ElasticLoop:
             check=check,
             origin=origin,
         )
-        if joined is None and launched and self.local.of_first(must_exit()):
+        if joined is None and launched and self.local.of_first(self.place.must_exit):
             self.exit_while_joining()
             return
         if joined is None and self.postponed and self.local.of_first(quorum.is_asked):
@@ -397,6 +419,8 @@ class ElasticLoop:
             log.warning(text, peer.title, worker.step, state["counters"][0])
         if not (begins_together and state["counters"][0] == worker.step):  # or it keeps its own place in the data
             stepper.shares.take_over(state.get("floor", 0))
+        if self.ownership and not begins_together:
+            self.ownership.rank = state.get("owner", self.ownership.rank)
         stepper.reduction.reset()
         self.handover.side.load_state_dict(state.pop("side"))
         handover.adopt(stepper, transport, self.shared, state)

@@ -109,6 +109,11 @@ class Place(Layout):
         return [tuple(row) for _, row in groupby(table, lambda rank: rank // self.local.stride)]
 
     @property
+    def must_exit(self) -> bool:
+        """Whether the launcher or `distsgd stop` asks for that."""
+        return bool(self.joined and (self.joined.must_leave or (self.seats and self.seats.must_stop)))
+
+    @property
     def first_workers(self) -> int:
         return self.joined.shares if self.joined else self.workers
 

@@ -57,6 +57,9 @@ class Reporter:
         self._wait_before_s = worker.breakdown.wait_s
         self._fewest = min(self._fewest, len(members))
         self.facts |= {"members": members, "stepped_at": env.unix_time()}
+        if ownership := self.loop.ownership:
+            self.facts["owns_job"] = ownership.is_mine
+            self.facts["hanging"] = [rank for rank in ownership.hanging.left_out if rank not in members]
         is_last = worker.step + 1 == self.facts.get("total")
         if self.steps == 1 or is_last or self._was_last:
             self._note_training(worker.step + 1, is_last)
@@ -96,6 +99,7 @@ class Reporter:
         planned = worker.step * self.joined.shares * shares.used / max(1, self.steps)  # batches
         absent = [rank for rank, *_ in worker.missed.absences]
         return {
+            **({"stood_in": stood_in} if (stood_in := self.loop.ownership and self.loop.ownership.stood_in) else {}),
             "steps": self.steps,
             "training_s": env.now() - self._begun_s if self.steps else 0.0,
             "wait_s": self._wait_s,

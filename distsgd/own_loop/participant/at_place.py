@@ -4,15 +4,15 @@ import signal
 import sys
 from collections.abc import Generator, Sequence, Sized
 from functools import partial
-from typing import Any
+from typing import Any, NoReturn
 
 from torch import Tensor, nn
 
 from distsgd.core.elastic.last_step import is_last
 from distsgd.core.elastic.peers import PresentPeers
-from distsgd.core.joined import SPLIT
+from distsgd.core.joined import SPLIT, noting_refusals
 from distsgd.core.variables import variables
-from distsgd.errors import LoopError
+from distsgd.errors import ConfigError, LoopError
 from distsgd.own_loop import checkpoints
 from distsgd.own_loop.auto.chooser import Chooser
 from distsgd.own_loop.averaging import Copy, average_copies, tensors_of
@@ -70,6 +70,14 @@ class AtPlace:
     @property
     def is_leaving(self) -> bool:
         return self.joined.is_leaving if self.joined else self.loop.notices.was_delivered
+
+    @property
+    def owner(self) -> int | None:
+        return self.loop.ownership.rank if self.loop.ownership else None
+
+    def note_replay(self) -> None:
+        if self.loop.transport:
+            self.loop.transport.membership.activity.replayed += 1
 
     def adopt(self, plan: Plan) -> None:
         loop = self.loop
@@ -202,9 +210,10 @@ class AtPlace:
     def request_stop(self, is_wanted: bool, may_end: bool) -> bool:
         if is_wanted and self.loop.notices.was_delivered:  # a signal concerns only this machine
             sys.exit(128 + signal.SIGTERM)
-        self._wants_to_end |= is_wanted
         if self.loop.transport is None or self.stepper.is_closed:
+            self._wants_to_end |= is_wanted
             return self._wants_to_end
+        self._wants_to_end |= is_wanted and not self.loop.is_added
         if not may_end:
             return False
         step = self.worker.step
@@ -245,9 +254,21 @@ class AtPlace:
             return []
         meetings.announce_end(loop.transport.membership, self.worker.step)
         may_be_first = self._plan is not None or self.worker.step < self._total
-        if may_be_first and loop.takes_part and not self.is_leaving:
-            return meetings.end_for_all(loop.transport.membership, self.worker.step)
-        return []
+        if not (may_be_first and loop.takes_part) or self.is_leaving:
+            return []
+        if loop.ownership and loop.is_added:
+            if not meetings.ends_too(loop.transport.membership, loop.ownership.rank, self.worker.step):
+                self._leave_early()
+            if self.local.of_first(loop.ownership.rank in loop.transport.membership.view.members):
+                return []
+        return meetings.end_for_all(loop.transport.membership, self.worker.step)
+
+    def _leave_early(self) -> NoReturn:
+        self.loop.withdraw("has ended its script early")
+        self.stepper.close(drain=False)
+        problem = f"has ended at step {self.worker.step} on this added machine, but the first machine trains on"
+        with noting_refusals():
+            raise ConfigError("the script", ..., problem, "give all machines the same script, and repeat the command")
 
     def _take_final_copies(self, tensors: Sequence[Tensor]) -> None:
         """A worker that has missed the end gets the others' moving averages with their model."""

@@ -24,6 +24,7 @@ class InGroup:
     side = None
     is_left_out = False
     is_leaving = False
+    owner = None
 
     def __init__(self, stepper: Stepper, average: Average) -> None:
         self.stepper = stepper
@@ -51,6 +52,9 @@ class InGroup:
 
     def split(self, *_: object, **__: object) -> NoReturn:
         raise LoopError("a split batch needs machines that meet at a place; start the script with distsgd start")
+
+    def note_replay(self) -> None:
+        """Nobody returns."""
 
     def note_loss(self, loss: Tensor | None) -> None:
         """There is no status to show it."""

@@ -94,6 +94,15 @@ class Participant:
         return self._company.is_leaving
 
     @property
+    def owner(self) -> int | None:
+        """The rank of the machine whose script decides. With a growing batch there is none, because all are equal."""
+        return self._company.owner
+
+    @property
+    def is_added(self) -> bool:
+        return self.owner not in (None, self.rank)
+
+    @property
     def present(self) -> int:
         """The number of machines that take part now."""
         transport = self._stepper.reduction.transport
@@ -245,6 +254,10 @@ class Participant:
             if not is_finalizing():
                 undo()
 
+    def note_replay(self) -> None:
+        """Show the others that the script does not hang, while it passes through steps that it has missed."""
+        self._company.note_replay()
+
     def sampler(self, data: Sized | int, batch_size: int, per_step: int, shuffle: bool) -> SharedSampler:
         self._average.check_training("sampler()")
         is_first = not self.shares.is_used
@@ -349,6 +362,10 @@ class Participant:
     def gather(self, value: Any) -> dict[int, Any]:
         """Return the JSON value of each machine that comes here, by rank."""
         return {self.rank: value} if self.is_over else self._waiting(partial(self._company.gather, value))
+
+    def of_owner(self, value: T) -> T:
+        """Return the owner's JSON value, or this machine's if the owner does not come here."""
+        return next((each for rank, each in self.gather(value).items() if rank == self.owner), value)
 
     def _waiting(self, meet: Callable[[], T]) -> T:
         """A split batch is judged by all the time that the others cost."""

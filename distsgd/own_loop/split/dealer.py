@@ -7,16 +7,17 @@ from operator import or_
 from typing import Any, NamedTuple
 
 from distsgd.core import quotas
-from distsgd.core.joined import noting_refusals
 from distsgd.core.quotas import Balance, Deal, Machine, Step
 from distsgd.core.survival import methods_in
-from distsgd.errors import require
 from distsgd.own_loop.auto.chooser import Chooser
 from distsgd.own_loop.split import choice, messages
 from distsgd.own_loop.split.batch_norm import LEAST_SAMPLES, BatchNorms
+from distsgd.own_loop.split.checking import Checks
 from distsgd.own_loop.split.debts import Debts
+from distsgd.own_loop.split.drift import Drift
 from distsgd.own_loop.split.exactness import Inexact
 from distsgd.own_loop.split.polling import poll
+from distsgd.own_loop.split.probes import Probe
 from distsgd.own_loop.split.settings import Settings
 from distsgd.own_loop.split.speed import Speed
 from distsgd.own_loop.split.terms import Cutting, Loss, Terms
@@ -28,6 +29,11 @@ USUAL_TURNS = 8  # of the local steps that "auto" would choose
 LONE_STEPS = 32  # between two deals of a machine that is alone
 PLAIN_WHEN_ALONE = choice.LOCAL, "local_sgd"
 DRIFT = 1.5  # "auto" chooses again once a step's computing time has changed so much
+DRIFTED = "its weights have moved away from the first machine's"
+
+
+class WrongMachineError(Exception):
+    """This added machine must leave, because it would spoil the training."""
 
 
 class Report(NamedTuple):
@@ -44,6 +50,7 @@ class Report(NamedTuple):
     inexact: float  # only a machine whose script has skipped a batch knows of that at first
     has_batch_norm: float
     mark: float = 0.0  # a checksum of its last step's first samples, if it has one
+    has_probes: float = 0.0
 
 
 @dataclass
@@ -64,6 +71,7 @@ class Agreed:
     inexact: int = 0  # the `Inexact` of all steps so far
     has_batch_norm: bool = False  # that is not frozen
     is_forced: bool = False  # batches are cut although their loss speaks against it
+    checks: Checks = field(default_factory=Checks)
 
     def __post_init__(self) -> None:
         self.inexact = self.inexact or (0 if self.was_exact else int(Inexact.UNRECORDED))
@@ -71,6 +79,7 @@ class Agreed:
     def state_dict(self) -> dict[str, Any]:
         deal = self.deal and [[*map(list, self.deal.machines)], [*self.deal.step]]
         parts = {"cutting": [*map(int, self.cutting)], "debts": vars(self.debts), "balance": [*self.balance]}
+        parts["checks"] = vars(self.checks)
         return vars(self) | parts | {"deal": deal, "was_exact": not self.inexact}
 
     @classmethod
@@ -80,6 +89,7 @@ class Agreed:
         agreed.cutting = Cutting(*state["cutting"])
         agreed.debts = Debts(**state["debts"])
         agreed.balance = Balance(*state["balance"])
+        agreed.checks = Checks(**state.get("checks", {}))
         return agreed
 
 
@@ -101,6 +111,8 @@ class Dealer:
         self.batch_norms = BatchNorms(stepper.flat.model, terms.other_modules)
         terms.other_modules = ()  # the script may want to free them
         self.mark = 0
+        self.probe = Probe()  # of the last step, if that was a checking step
+        self.drift = Drift(stepper)
         self._life: object = None
         self._announced: Deal | None = None
         self._announcer = messages.Announcer(lambda text: say(stepper, text), stepper.worker.rank)
@@ -144,7 +156,7 @@ class Dealer:
 
     @property
     def is_due(self) -> bool:
-        return self.agreed.deal is None or self.agreed.is_guess or self._has_merged
+        return self.agreed.deal is None or self.agreed.is_guess or self.agreed.checks.is_running or self._has_merged
 
     @property
     def _has_merged(self) -> bool:
@@ -198,7 +210,9 @@ class Dealer:
     def deal(self, is_repeat: bool = False) -> str | None:
         """Return why this machine gets no work. The repeat of a step keeps all machines, and the method."""
         agreed = self.agreed
-        reports = self._reports()
+        reports = self._without_wrong(self._reports())
+        if self.stepper.worker.rank not in reports:
+            return DRIFTED
         agreed.inexact = reduce(or_, (int(each.inexact) for each in reports.values()))
         agreed.has_batch_norm = any(each.has_batch_norm for each in reports.values())
         self._compare_marks([each.mark for each in reports.values() if each.mark])
@@ -215,15 +229,24 @@ class Dealer:
         if self.settings.quotas and len(machines) > 1 and self.step.dealt_units == 1:
             self._announcer.name_broken_quotas()
         reasons = {} if is_repeat or self.settings.quotas else self._useless(machines, reports)
+        agreed.checks.is_running = False
         if why := reasons.get(self.stepper.worker.rank):
             return why
         self.machines = machines = [each for each in machines if each.rank not in reasons]
+        if self._must_check(reports):
+            self._deal_check()
+            return None
         if self.chooser and not is_repeat and any(each.whole_s for each in reports.values()):
             self._choose(self.chooser)
         step = self.step._replace(turns=self.rounds[0])
         best = Deal.best(machines, step._replace(grain=0) if agreed.cutting.loss == Loss.UNKNOWN else step)
         old = agreed.deal
-        is_valid = old and not (are_new or reasons) and (old.step.grain or old.step.turns == step.turns)
+        is_valid = (
+            old
+            and all(math.isfinite(each.whole_s) for each in old.machines)
+            and not (are_new or reasons)
+            and (old.step.grain or old.step.turns == step.turns)
+        )
         is_too_fine = old and old.step.grain and not 0 < step.grain <= old.step.grain  # BatchNorm was frozen before
         if not (old and is_valid) or is_too_fine or best.seconds() < quotas.CLEAR * old.seconds(machines):
             agreed.deal = best
@@ -233,6 +256,40 @@ class Dealer:
             self._announcer.announce(deal, agreed.cutting, agreed.has_batch_norm, self._joins_batches(deal))
         return None
 
+    def _without_wrong(self, reports: dict[int, Report]) -> dict[int, Report]:
+        """Leave out the added machines that compute something else, or whose weights are not the first one's."""
+        stepper = self.stepper
+        checks = self.agreed.checks
+        problems = self.drift.problems() if self.settings.check else {}
+        if checks.is_running and self.agreed.deal:
+            problems |= checks.judge({rank: Probe.of(row) for rank, row in poll(stepper, self.probe.row).items()})
+        self.probe = Probe()
+        if problem := problems.get(stepper.worker.rank):
+            raise WrongMachineError(problem)
+        return {rank: each for rank, each in reports.items() if rank not in problems}
+
+    def _must_check(self, reports: dict[int, Report]) -> bool:
+        """With local steps, the machines seldom have the same weights, except when one has just joined."""
+        first, *added = self.machines
+        checks = self.agreed.checks
+        new = [each.rank for each in added if reports[each.rank].is_new]
+        checks.follow([each.rank for each in added], new, self.stepper.worker.step)
+        if not (self.settings.check and reports[first.rank].has_probes and self.drift.are_equal(checks.doubts)):
+            checks.doubts = {}
+        return bool(checks.doubts)
+
+    def _deal_check(self) -> None:
+        """The first machine takes all samples, in passes that fit on each of the others."""
+        agreed = self.agreed
+        first, *added = self.machines
+        room = min(each.batch_size for each in self.machines) if self.terms.is_free else first.batch_size
+        idle = [each._replace(whole_s=math.inf, cut_s=math.inf) for each in added]
+        step = self.step._replace(turns=1)
+        step = step._replace(grain=0) if agreed.cutting.loss == Loss.UNKNOWN else step
+        agreed.deal = Deal.best([first._replace(batch_size=room, whole_s=1.0, cut_s=1.0), *idle], step)
+        agreed.checks.is_running = True
+        self.changes += 1
+
     def _reports(self) -> dict[int, Report]:
         stepper = self.stepper
         assert stepper.reduction.transport is not None
@@ -240,17 +297,16 @@ class Dealer:
         spent_s = sum(self.spent_s) / max(1, len(self.spent_s))
         is_new = life != self._life
         state = stepper.inner.lr, self.agreed.inexact, self.batch_norms.are_live, self.mark
+        has_probes = self.terms.has_probes and not (self.terms.reads_ahead or self.terms.together)
         self.mark = 0
-        own = Report(*self.own[1:], self.speed.is_settled, is_new, spent_s, *state)
+        own = Report(*self.own[1:], self.speed.is_settled, is_new, spent_s, *state, has_probes)
         self._life = life
         self.spent_s = []
-        reports = {rank: Report(*row) for rank, row in poll(stepper, own).items()}
-        first = min(reports)
-        if stepper.method.shares_gradients:
-            with noting_refusals():
-                problem = f"machine {first} has {reports[first].lr:g} at step {stepper.worker.step}"
-                remedy = "let the schedule count optimizer steps alike on all machines, or use --batch grow"
-                require(math.isclose(own.lr, reports[first].lr, rel_tol=1e-5), "lr", own.lr, problem, remedy)
+        rows = poll(stepper, [*own, *self.drift.sample()])
+        self.drift.note({rank: row[len(own) :] for rank, row in rows.items()})
+        reports = {rank: Report(*row[: len(own)]) for rank, row in rows.items()}
+        if not (stepper.method.shares_gradients or math.isclose(own.lr, reports[min(reports)].lr, rel_tol=1e-5)):
+            self._announcer.name_own_rate()
         return reports
 
     def _compare_marks(self, marks: list[float]) -> None:
@@ -310,20 +366,21 @@ class Dealer:
         if len(machines) == 1 or agreed.is_guess:
             return {}
         self.blames_link = False
-        reasons = quotas.useless(machines, self.step)
+        reasons = quotas.useless(machines, self.step, owner=min(reports))
         shares = Deal.best(machines, self.step).quotas()
         if reasons := {rank: why for rank, why in reasons.items() if reports[rank].is_settled or not shares[rank]}:
             return reasons
+        if agreed.checks.is_running:  # such a step is no faster than one alone
+            return {}
         return self._too_costly(machines, reports[agreed.arrivals[0]].spent_s)
 
     def _too_costly(self, machines: list[Machine], spent_s: float) -> dict[int, str]:
-        """Blame the newest machine if the steps take longer than before it came, or than on one machine."""
+        """Blame the newest machine if the steps take longer than before it came, or than on the owner alone."""
         agreed = self.agreed
-        fastest = max(each.speed for each in machines)
-        kept = min((each.rank for each in machines if each.speed * DRIFT > fastest), key=agreed.arrivals.index)
-        newest = [rank for rank in agreed.arrivals if rank != kept][-1]
+        owner = min(machines)
+        newest = [rank for rank in agreed.arrivals if rank != owner.rank][-1]
         before_s = Deal.best([each for each in machines if each.rank != newest], self.step).seconds()
-        without_s = min(quotas.alone_s(machines, self.step), (before_s + agreed.earlier_waiting_s) / quotas.CLEAR)
+        without_s = min(quotas.alone_s([owner], self.step), (before_s + agreed.earlier_waiting_s) / quotas.CLEAR)
         agreed.balance = balance = agreed.balance.after(self.rounds[0], spent_s / without_s)
         usual_s = without_s * balance.cost / balance.steps
         agreed.waiting_s = max(0.0, usual_s - Deal.best(machines, self.step).seconds())

@@ -60,6 +60,13 @@ def form_of(loss: Tensor) -> tuple[tuple[str, bool], ...]:
     return ()
 
 
+def is_narrow(loss: Tensor) -> bool:
+    """Return whether one of its last operations has used a type such as bfloat16."""
+    with suppress(AttributeError, RuntimeError):
+        return any(each.dtype.itemsize < 4 for node in _nodes(loss.grad_fn) for each in node._input_metadata)
+    return True
+
+
 def has_penalty(loss: Tensor) -> bool:
     """Each part of a sum would add such a term in full."""
     return not all(_is_computed(node) for node, _ in _terms(loss))

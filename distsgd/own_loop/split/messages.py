@@ -13,6 +13,8 @@ SAME_SAMPLES = (
     "gets THE SAME SAMPLES as another machine for other indices, so its dataset probably draws them by itself. "
     "Let it use the index, or the global generators without a fixed seed in worker_init_fn"
 )
+OWN_RATE = "has ANOTHER LEARNING RATE than the first machine, and takes its local steps with it. Compare the scripts"
+FIRST_RATE = "takes the learning rates of the first machine, because its own script has set others"
 NEEDS_MEMORY = (
     "computes more samples in one pass than its script's batch has, because the first machine had more processes. "
     "That needs MORE MEMORY"
@@ -41,6 +43,9 @@ class Announcer:
 
     def name_same_samples(self) -> None:
         self._say_once(SAME_SAMPLES)
+
+    def name_own_rate(self) -> None:
+        self._say_once(OWN_RATE)
 
     def keep_whole(self, why: str) -> None:
         self._say_once(f"keeps each batch whole, because {why}. --set cut=true cuts it anyway")

@@ -39,7 +39,7 @@ def objection(figures: Figures, own: Machine, bytes_per_s: float) -> str | None:
         fastest = max(figures.machines, key=lambda each: each.speed)
         own = own._replace(whole_s=fastest.whole_s, cut_s=fastest.cut_s)
     machines = [*figures.machines, own]
-    if why := quotas.useless(machines, figures.step).get(own.rank):
+    if why := quotas.useless(machines, figures.step, min(each.rank for each in machines)).get(own.rank):
         return why
     link = f"its link of about {bytes_per_s / 1.25e5:.3g} Mbit/s"
     together_s = max(Deal.best(machines, figures.step).seconds(), figures.step_bytes / bytes_per_s)

@@ -26,6 +26,12 @@ class RandomNumbers:
             seed = stream_seed(torch.initial_seed(), "machine", self.machine, self.process, step) % 2**63
             random_states.seed(dict.fromkeys(self._aside, seed), self.device)
 
+    def use_common(self, step: int) -> None:
+        """Draw the same numbers as this process's counterparts on the other machines."""
+        self._aside = self._aside or random_states.read(self.device)
+        seed = stream_seed(0, "all machines", self.process, step) % 2**63
+        random_states.seed(dict.fromkeys(self._aside, seed), self.device)
+
     def use_scripts(self) -> None:
         if self._aside is not None:
             random_states.restore(self._aside, self.device)

@@ -12,6 +12,7 @@ class Settings(NamedTuple):
 
     quotas: Sequence[float] = ()
     cut: bool | None = None
+    check: bool = True  # what the added machines compute
 
     @classmethod
     def of(cls, given: Mapping[str, Any]) -> "Settings":
@@ -20,7 +21,9 @@ class Settings(NamedTuple):
         require(are_numbers, "quotas", quotas, "must be a positive number for each machine", "write 'quotas=[3,1]'")
         cut = given.get("cut")
         require(isinstance(cut, bool | None), "cut", cut, "must be true or false")
-        return cls(quotas, cut)
+        check = given.get("check", True)
+        require(isinstance(check, bool), "check", check, "must be true or false")
+        return cls(quotas, cut, check)
 
     def quota_of(self, rank: int) -> float:
         """It is relative to the largest. Later machines get the last one."""

@@ -5,21 +5,28 @@ import math
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 import torch
 from torch import Tensor
 
+from distsgd.core.joined import noting_refusals
 from distsgd.core.quotas import Batch, Deal, Part
+from distsgd.errors import ConfigError
 from distsgd.own_loop.auto.chooser import Chooser
 from distsgd.own_loop.elastic import handover
 from distsgd.own_loop.elastic.membership import ElasticLoop
+from distsgd.own_loop.elastic.ownership import FIRST
 from distsgd.own_loop.split import messages
-from distsgd.own_loop.split.dealer import Agreed, Dealer
+from distsgd.own_loop.split.checking import REMEDY
+from distsgd.own_loop.split.dealer import DRIFTED, Agreed, Dealer, WrongMachineError
 from distsgd.own_loop.split.debts import Debts
 from distsgd.own_loop.split.exactness import Inexact
+from distsgd.own_loop.split.past import Past
 from distsgd.own_loop.split.polling import added_up, of_first, poll
 from distsgd.own_loop.split.random_numbers import RandomNumbers
+from distsgd.own_loop.split.rates import Rates
 from distsgd.own_loop.split.savings import Attempt, Savings
 from distsgd.own_loop.split.settings import Settings
 from distsgd.own_loop.split.speed import busy_s
@@ -27,8 +34,10 @@ from distsgd.own_loop.split.standby import Standby
 from distsgd.own_loop.split.terms import Loss, Terms
 from distsgd.own_loop.split.work import Work
 from distsgd.own_loop.steps import plain_arithmetic
+from distsgd.own_loop.together import say
 
 PROVEN_STEPS = 8  # a machine that has worked for so long has probably slowed down only for a while
+IDLE_STEPS = 16  # and after twice as many, and so on
 MADE_UP = 1 / 8  # a step grows by this part while lost samples are made up
 NOT_REPEATED = (
     "cannot make its script repeat this step, which is NOT EXACT. Later steps with room make up the lost samples"
@@ -61,8 +70,12 @@ class Split:
         self._calls = 1  # of `share` in the last step
         self._before_repeat: list[Any] | None = None  # the shared objects' states
         self._savings = Savings(self.dealer)
+        self._rates = Rates(loop.stepper)
+        self._past = Past(partial(say, loop.stepper))
+        self._idle_steps = 0  # of the first machine in a row
         loop.use_split_batch()
         loop.settings |= {"step": str(terms.shape), "quotas": str([*settings.quotas]), "cut": str(settings.cut)}
+        loop.settings |= {"check": str(settings.check), "parameter groups": str(len(loop.stepper.inner.groups))}
         if chooser:
             chooser.is_led = True
 
@@ -89,6 +102,19 @@ class Split:
         return self._calls > 1
 
     @property
+    def parameters(self) -> Sequence[Tensor]:
+        return self._stepper.flat.parameters
+
+    @property
+    def is_sharded(self) -> bool:
+        return self._loop.local.is_sharded
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether a machine has not passed its last checking step."""
+        return any(self.dealer.agreed.checks.doubts.values())
+
+    @property
     def has_left(self) -> bool:
         return self._loop.transport is None
 
@@ -101,6 +127,7 @@ class Split:
             "agreed": self.dealer.agreed.state_dict(),
             "random": self._random.state_dict(),
             "saved_s": self._savings.saved_s,
+            "losses": self._past.losses(),
         }
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
@@ -108,6 +135,8 @@ class Split:
         self.dealer.agreed = Agreed.of(copy.deepcopy(state["agreed"]) | ({"deal": None} if self.has_left else {}))
         self._random.load_state_dict(state["random"])
         self._savings.continue_from(state["saved_s"])
+        if self.has_left and not self._loop.has_begun:
+            self._past.continue_from([*state.get("losses", ())])
 
     # -- before a step -------------------------------------------------------------------------------------------------
 
@@ -118,7 +147,7 @@ class Split:
         is_untimed = self._can_time_itself and not speed.whole_s
         if not self.has_left:
             return is_untimed and loop.local.of_first(len(loop.lifecycle.membership.view.members) > 1)
-        if self.dealer.settings.quotas or not (self._worker.rank > 0 or loop.has_begun):
+        if self.dealer.settings.quotas or self._worker.rank == FIRST:
             return False
         while not is_untimed and self._standby.holds_back(self.dealer.own):
             speed.forget()
@@ -144,17 +173,29 @@ class Split:
             self._standby.publish(dealer.machines, dealer.step, self.total)
             return True
         with plain_arithmetic(self._stepper.flat.device), self._stepper.watch:
-            why = dealer.deal(is_repeat) if dealer.is_due else None
+            why = self._deal(is_repeat) if dealer.is_due else None
             if why is None:
                 self._stepper.reduction.stay_inside(self.is_alone and self._shares_gradients)
         if why is None:
             if dealer.speed.is_settled and not dealer.agreed.is_guess:
                 self._standby.publish(dealer.machines, dealer.step, self.total)
             return True
+        if why == DRIFTED:
+            self._loop.peer.say(f"joins again, because {why}")
+            self._loop.withdraw("has drifted")
+            return False
         has_helped = dealer.speed.timed_steps > PROVEN_STEPS
         if self._standby.leave(why, (self._can_time_itself or has_helped) and not dealer.blames_link):
             dealer.speed.forget()
         return False
+
+    def _deal(self, is_repeat: bool) -> str | None:
+        try:
+            return self.dealer.deal(is_repeat)
+        except WrongMachineError as error:
+            self._loop.withdraw("computes something else")
+            with noting_refusals():
+                raise ConfigError("the script", ..., str(error), REMEDY) from None
 
     def of_first(self, numbers: Tensor) -> Tensor:
         """Return the first machine's whole numbers. They are only sent if some machine has others."""
@@ -177,6 +218,9 @@ class Split:
         if is_stale:
             self._owe(batches)
         counts = {rank: [sum(len(part.samples) for part in own) for own in each] for rank, each in parts.items()}
+        if self.dealer.agreed.checks.is_running and not attempt.calls:
+            work = work.with_probe_of(parts[min(parts)], self._process, self.terms)
+            attempt.longest += len(work.probe) * (not work.fraction)
         attempt.calls += 1
         attempt.samples += sum(map(sum, counts.values()))
         attempt.new_samples += sum(map(len, batches))
@@ -184,6 +228,9 @@ class Split:
         attempt.longest += max(counts.get(self._worker.rank, [0]))
         attempt.dealt += [(step, rank, part.samples) for rank in parts for own in parts[rank] for part in own]
         return work
+
+    def draw_alike(self) -> None:
+        self._random.use_common(self._worker.step)
 
     def _owe(self, batches: Iterable[Batch]) -> None:
         self.dealer.agreed.debts.owed += batches
@@ -280,7 +327,8 @@ class Split:
                 self.loss = attempt.loss()
             return True
         unused = stepper.reduction.unused
-        rows = poll(stepper, [each / self._loop.local.size for each in self._inside([attempt.loss(), any(unused)])])
+        own = [each / self._loop.local.size for each in self._inside([attempt.loss(), any(unused)])]
+        rows = poll(stepper, [*own, self._rates.checksum()])
         if [*rows] != self.deal.ranks:
             if self.terms.may_repeat:
                 self.abandon()
@@ -288,7 +336,9 @@ class Split:
                 return False
             self._loop.peer.say(NOT_REPEATED)
             self._owe(batch for _, rank, batch in attempt.dealt if rank not in rows)
-        total, lacking = added_up(rows)
+        if len({row[-1] for row in rows.values()}) > 1:
+            self._rates.take_first(min(rows))
+        total, lacking, _ = added_up(rows)
         self.loss = total / len(rows)
         if lacking == len(rows):  # the optimizer must pass over a parameter that no sample has used
             users = added_up(poll(stepper, self._inside([not each for each in unused])))
@@ -327,7 +377,18 @@ class Split:
         if self.is_alone and self._shares_gradients and self._loop.transport:
             self._loop.transport.has_synchronized = True
         self._savings.count(attempt, self.deal)
+        self._note_step(attempt)
         self._report(split=self._savings.figures(self.deal))
+
+    def _note_step(self, attempt: Attempt) -> None:
+        """The first machine never stands by. So if it has long had no samples, it is timed again."""
+        self._idle_steps = 0 if attempt.own_samples or self._loop.is_added else self._idle_steps + 1
+        if self._idle_steps >= IDLE_STEPS and self._idle_steps.bit_count() == 1 and not self.dealer.settings.quotas:
+            self.dealer.speed.forget()
+        if self._shares_gradients and not self.is_alone:
+            self._past.note(partial(float, self.loss))
+        elif attempt.own_samples and attempt.losses:
+            self._past.note(Attempt(0.0, [], losses=attempt.losses).loss)
 
     def _show_whole_loss(self, attempt: Attempt) -> bool:
         """If a mean is the step's only loss, give it the whole batch's value. Scripts decide by it."""

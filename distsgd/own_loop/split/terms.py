@@ -38,6 +38,7 @@ class Terms:
     find_cutting: Callable[[], Cutting]
     may_repeat: bool = True  # a step, after a failure. Otherwise later steps make up the lost samples
     reads_ahead: bool = False  # the script computes a batch that it got before the step began
+    has_probes: bool = False  # its adapter measures the pass that all machines repeat in a checking step
     needs_graph: bool = False  # the script reads gradients of its inputs
     grain: int = 1  # see `quotas.Step` for these two
     together: int = 0

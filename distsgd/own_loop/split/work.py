@@ -16,6 +16,7 @@ class Work(NamedTuple):
     batches: list[Batch]  # to load for each pass
     sizes: list[int]  # of the whole batches
     fraction: float  # of the script's gradient, on this machine
+    probe: Batch = []  # noqa: RUF012 - the samples of its first pass, if all machines compute those in a checking step
 
     @classmethod
     def of(
@@ -32,6 +33,15 @@ class Work(NamedTuple):
             loaded.append(samples[process] or [*filler])
         fraction = sum(len(part.samples) / sizes[part.batch] for each in by_process for part in each) / len(batches)
         return cls(passes, loaded, sizes, fraction)
+
+    def with_probe_of(self, first: list[list[Part]], process: int, terms: Terms) -> "Work":
+        """Let a machine without samples repeat the first pass of the first machine, which has these parts."""
+        row = _rows(first)[0] if terms.is_free and any(first) else first
+        samples = [sample for part in row[process % len(row)] or row[0] for sample in part.samples]
+        if self.fraction:
+            return self._replace(probe=self.batches[0]) if self.batches[0] == samples else self
+        fits = 0 < len(samples) <= terms.own.batch_size
+        return self._replace(batches=[samples], probe=samples) if fits else self
 
     def counts(self, tokens: Sequence[Sequence[float]] = ()) -> list[dict[int, float]]:
         """Return what each pass has of each batch: its samples, or the sum of their `tokens`."""

@@ -1,0 +1,221 @@
+"""Keeps what a muted script writes in a private folder, from which it also reads that back.
+
+files/      each file under its whole real path
+replayed/   a mark for each file that a replay has written, and whose content may therefore be false
+made/       a mark for each real file that this machine has made
+"""
+
+import errno
+import hashlib
+import os
+import shutil
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from distsgd.core.files import replacing
+from distsgd.integrations.muting.scope import Scope
+
+LARGEST_COPY = 256 << 20  # bytes. A larger file that is opened for update holds data, as with numpy's memmap
+
+
+class Marks:
+    """A set of paths that all processes share, and that outlasts them."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+
+    def __contains__(self, path: Path) -> bool:
+        return self._file(path).exists()
+
+    def set(self, path: Path, is_marked: bool = True) -> None:
+        if is_marked:
+            self.folder.mkdir(parents=True, exist_ok=True)
+            self._file(path).touch()
+        else:
+            self._file(path).unlink(missing_ok=True)
+
+    def _file(self, path: Path) -> Path:
+        return self.folder / hashlib.sha256(bytes(path)).hexdigest()[:32]
+
+
+class PrivateFiles:
+    """The private folder, as a layer over the real ones. All paths are absolute, and its own calls are not diverted."""
+
+    def __init__(self, folder: Path, scope: Scope, is_shared: bool) -> None:
+        self.root = folder / "files"
+        self.scope = scope
+        self.is_shared = is_shared  # the first machine has the same working folder
+        self.is_muted = True  # otherwise the script only reads here what it finds nowhere else
+        self.may_add = False  # real files, such as data that the script downloads
+        self.is_replay = False
+        self.has_written = False  # this process
+        self.recent: set[Path] = set()  # the files that were written anew, since this was last cleared
+        self.replayed = Marks(folder / "replayed")
+        self.made = Marks(folder / "made")
+        self._own: set[Path] = set()  # real paths that this process has made
+        self._deleted: set[Path] = set()  # real paths that are gone for the script
+
+    def twin(self, path: Path) -> Path:
+        return Path(f"{self.root}{path}")
+
+    def real(self, twin: Path) -> Path:
+        return "/" / twin.relative_to(self.root)
+
+    def to_read(self, path: Path) -> Path:
+        twin = self.twin(path)
+        if self._is_deleted(path):
+            return twin
+        if not os.path.lexists(twin):
+            return path
+        return twin if (self.is_muted and not twin.is_dir()) or not os.path.lexists(path) else path
+
+    def to_write(self, path: Path, keeps_content: bool = False) -> Path:
+        """Return where the script may write this file."""
+        source = self.to_read(path)
+        if not self.is_muted or path not in self.scope or not self.to_read(path.parent).is_dir():
+            return path
+        if source == path and self._may_be_real(path):
+            return self._made_here(path)
+        twin = self.twin(path)
+        twin.parent.mkdir(parents=True, exist_ok=True)
+        if source.is_dir():
+            twin.mkdir(exist_ok=True)
+        elif source == path and path.exists() and (not path.is_file() or keeps_content):
+            if not path.is_file() or path.stat().st_size > LARGEST_COPY:
+                return path
+            shutil.copy2(path, twin)
+        self.has_written = True
+        if path in self._own:
+            self.made.set(path)
+        if self.is_replay or not keeps_content:
+            self.replayed.set(path, self.is_replay)
+        if not (keeps_content and source.exists()):
+            self.recent.add(path)
+        return twin
+
+    def to_make(self, folder: Path) -> Path:
+        """Return where the script may make a folder. In its own working folder, native code finds it too."""
+        if not self.is_muted or folder not in self.scope or not self.to_read(folder.parent).is_dir():
+            return folder
+        is_own = self.may_add or (folder.is_relative_to(self.scope.working_folder) and not self.is_shared)
+        is_new = self.to_read(folder) == folder and folder.parent.is_dir() and not os.path.lexists(folder)
+        if is_own and is_new and not self.is_replay:
+            return self._made_here(folder)
+        self.twin(folder).parent.mkdir(parents=True, exist_ok=True)
+        return self.twin(folder)
+
+    def delete(self, path: Path, delete: Callable[[Path], object]) -> None:
+        source = self.to_read(path)
+        if not os.path.lexists(source) or (source == path and not (self.is_muted and path in self.scope)):
+            delete(source)
+            return
+        if os.path.lexists(self.twin(path)):
+            delete(self.twin(path))
+        if path in self._own and (self.may_add or path.is_dir()) and not self.is_shared:
+            with suppress(FileNotFoundError):
+                delete(path)
+            self._own.discard(path)
+        elif self.is_muted and os.path.lexists(path):
+            self._deleted.add(path)
+
+    def rename(self, old: Path, new: Path) -> bool:
+        """Return False if the real call may do that."""
+        twin = self.twin(old)
+        source = self.to_read(old)
+        if not os.path.lexists(source) or not self.to_read(new.parent).is_dir():
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), str(old))
+        is_false = self._is_marked(old, self.replayed.__contains__)
+        target = self.to_write(new)
+        is_free = not (self.is_muted and old in self.scope) or (self.may_add and old in self._own)
+        if target == new and is_free and not (source == twin or (self.is_muted and twin.exists())):
+            return False
+        if os.path.lexists(old) and not self._is_deleted(old) and (source == old or twin.is_dir()):
+            _copy(old, target)
+        if os.path.lexists(twin):
+            _move(twin, target)
+        if is_false:
+            self.replayed.set(new)
+        if os.path.lexists(self.to_read(old)):
+            self.delete(old, _remove)
+        return True
+
+    def entries(self, folder: Path) -> list[os.DirEntry[str]] | None:
+        """Return None if the real listing is right."""
+        twin = self.twin(folder)
+        if not self.is_muted or not (twin.is_dir() or self._deleted):
+            return None
+        real = [*os.scandir(folder)] if not self._is_deleted(folder) and (folder.is_dir() or not twin.is_dir()) else []
+        found = {each.name: each for each in real if folder / each.name not in self._deleted}
+        for each in os.scandir(twin) if twin.is_dir() or self._is_deleted(folder) else ():
+            if not (each.name in found and each.is_dir()):
+                found[each.name] = each
+        return [*found.values()]
+
+    def files(self) -> Iterator[Path]:
+        """Yield the real path of each private file."""
+        for folder, _, names in os.walk(self.root):
+            yield from (self.real(Path(folder, name)) for name in names)
+
+    def is_true(self, path: Path) -> bool:
+        return not self._is_marked(path, self.replayed.__contains__)
+
+    def is_recent(self, path: Path) -> bool:
+        return self._is_marked(path, self.recent.__contains__)
+
+    def place(self, path: Path) -> None:
+        """Move a private file to its real path. Another process may be doing the same."""
+        path.parent.mkdir(parents=True, exist_ok=True)
+        with suppress(FileNotFoundError), replacing(path) as draft:
+            shutil.move(self.twin(path), draft)
+        self.made.set(path)
+
+    def unmute(self) -> None:
+        """Make the script's folders real, and drop the private files that would hide real ones."""
+        for folder, _, _ in os.walk(self.root):
+            self.real(Path(folder)).mkdir(exist_ok=True)
+        for path in [*self.files()]:
+            if os.path.lexists(path):
+                self.twin(path).unlink(missing_ok=True)
+        self.is_muted = self.may_add = self.is_replay = False
+        self._deleted.clear()
+        self._own.clear()
+
+    def _may_be_real(self, path: Path) -> bool:
+        is_new = path.parent.is_dir() and not os.path.lexists(path)
+        return self.may_add and (is_new or path in self._own)
+
+    def _made_here(self, path: Path) -> Path:
+        self._own.add(path)
+        return path
+
+    def _is_deleted(self, path: Path) -> bool:
+        return bool(self._deleted) and self._is_marked(path, self._deleted.__contains__)
+
+    @staticmethod
+    def _is_marked(path: Path, has: Callable[[Path], bool]) -> bool:
+        return any(map(has, (path, *path.parents)))
+
+
+def _copy(source: Path, target: Path) -> None:
+    if source.is_dir() and not source.is_symlink():
+        shutil.copytree(source, target, symlinks=True, dirs_exist_ok=True)
+    else:
+        target.unlink(missing_ok=True)
+        shutil.copy2(source, target, follow_symlinks=False)
+
+
+def _move(source: Path, target: Path) -> None:
+    if not target.is_dir():
+        shutil.move(source, target)
+        return
+    for each in [*source.iterdir()]:
+        _move(each, target / each.name)
+    source.rmdir()
+
+
+def _remove(path: Path) -> None:
+    if path.is_dir() and not path.is_symlink():
+        shutil.rmtree(path)
+    else:
+        path.unlink()

@@ -1,0 +1,161 @@
+"""Decides when a script is muted, and what becomes of its private files.
+
+The script of an added machine is muted from its start, and any script while it replays steps.
+Once a machine owns the job or has the final model, its true files move into place, unless another writes there.
+"""
+
+import atexit
+import logging
+import os
+import threading
+from collections.abc import Callable
+from enum import Enum, auto
+from pathlib import Path
+
+from distsgd.core.files import read_json
+from distsgd.core.joined import Joined, Outcome, joined, splits
+from distsgd.integrations.muting import file_calls, open_files
+from distsgd.integrations.muting.private_files import PrivateFiles
+from distsgd.integrations.muting.scope import Scope
+from distsgd.integrations.muting.trackers import Trackers
+
+log = logging.getLogger("distsgd")
+CHANGING = "PUT", "PATCH", "DELETE"
+KEPT = "distsgd: this machine leaves its script's files in %s, because another machine writes into their folder"
+REPLAYED = "distsgd: a replay has written these files with later weights, so they stay in %s: %s"
+SHOWN = 5  # files
+
+
+class Stage(Enum):
+    """What a script may do."""
+
+    FREE = auto()
+    PREPARING = auto()  # it may add files, such as its data, but changes none
+    ADDED = auto()
+    REPLAYING = auto()
+
+
+class Muting:
+    """The stage of this process's script."""
+
+    def __init__(self) -> None:
+        self.stage = Stage.FREE
+        self.is_added = False  # and has no files of its own
+        self.is_in_step: Callable[[], bool] = lambda: False
+        self.trackers = Trackers(lambda: self.is_added, lambda: self.is_muted)
+        self._launcher: Joined | None = None  # unless nothing is ever muted
+        self._files: PrivateFiles | None = None
+        self._pid = 0
+
+    @property
+    def is_possible(self) -> bool:
+        return self._launcher is not None
+
+    @property
+    def is_muted(self) -> bool:
+        return self.is_added or self.stage is Stage.REPLAYING
+
+    def holds_back(self, method: str) -> bool:
+        """A POST may also ask for something that the training needs, such as a token or a reward."""
+        if not self.is_muted or method.upper() != "POST":
+            return self.is_muted and method.upper() in CHANGING
+        is_needed = self.stage is Stage.PREPARING or (self.stage is Stage.ADDED and self.is_in_step())
+        return not is_needed and threading.current_thread() is threading.main_thread() and os.getpid() == self._pid
+
+    def start(self) -> None:
+        """Call this before the script begins."""
+        if not splits() or (launcher := joined()) is None:
+            return
+        self._launcher = launcher
+        self._pid = os.getpid()
+        self.trackers.runs = Path(launcher.folder, "trackers.json")
+        atexit.register(self._end, launcher)
+        if launcher.muted.exists():
+            self.is_added = launcher.rank > 0 and not launcher.own_files
+            self._enter(Stage.PREPARING)
+
+    def release(self) -> None:
+        """Never mute this script. It makes its own `DistributedOptimizer`, and so knows its rank."""
+        self.follow(is_added=False, has_begun=False)
+        self._launcher = None
+
+    def follow(self, is_added: bool, has_begun: bool = True, is_replay: bool = False) -> None:
+        """Call this before each step. A training that `has_begun` has written its first files in an earlier start."""
+        if self._launcher is None:
+            return
+        was_added = self.is_added
+        self.is_added = is_added and not self._launcher.own_files
+        stage = Stage.REPLAYING if is_replay else Stage.ADDED if self.is_added else Stage.FREE
+        if stage is not self.stage:
+            self._enter(stage, is_new=self.stage is Stage.PREPARING and not has_begun)
+        if is_replay and self._files:
+            self._files.recent.clear()
+        if was_added and not self.is_added:
+            self.trackers.begin()
+
+    def _enter(self, stage: Stage, is_new: bool = False) -> None:
+        launcher = self._launcher
+        assert launcher is not None
+        if stage is not Stage.PREPARING:
+            open_files.flush()
+        with file_calls.undiverted():
+            files = self._files = self._files or _private_files(launcher)
+            with open_files.following(files):
+                if stage is Stage.FREE:
+                    self._place(files, launcher, replaces=is_new)
+                    files.unmute()
+                files.is_muted = stage is not Stage.FREE
+                files.may_add = stage is Stage.PREPARING and not files.is_shared
+                files.is_replay = stage is Stage.REPLAYING
+            file_calls.divert_to(files if files.is_muted or any(files.files()) else None)
+            if stage is not Stage.PREPARING:
+                launcher.note_muted(self.is_added)
+        self.stage = stage
+
+    def _place(self, files: PrivateFiles, launcher: Joined, replaces: bool, trusts_recent: bool = False) -> None:
+        """The owner's earlier files stay, unless its script `replaces` them on purpose."""
+        paths = [*files.files()]
+        true = [each for each in paths if files.is_true(each) or (trusts_recent and self._is_last(files, each))]
+        is_own = launcher.rank == 0 or launcher.own_files
+        is_first_process = os.environ.get("LOCAL_RANK", "0") == "0"
+        if is_own or (replaces and not trusts_recent):
+            is_wanted = files.is_recent if self.stage is Stage.REPLAYING else bool
+            placed = [each for each in true if not each.exists() or (replaces and is_wanted(each))]
+        elif files.is_shared or any(_is_anothers(each, files, launcher) for each in paths):
+            if paths and is_first_process and trusts_recent:
+                log.warning(KEPT, files.twin(files.scope.working_folder))
+            return
+        else:
+            placed = true
+        for each in placed:
+            files.place(each)
+        if (false := [each.name for each in paths if each not in true and not each.exists()]) and is_first_process:
+            log.warning(REPLAYED, files.root, ", ".join(sorted(false)[:SHOWN]) + ", and more" * (len(false) > SHOWN))
+
+    def _is_last(self, files: PrivateFiles, path: Path) -> bool:
+        return self.stage is Stage.REPLAYING and files.is_recent(path)
+
+    def _end(self, launcher: Joined) -> None:
+        """A replay of a finished training has the true weights after its last batch."""
+        files = self._files
+        has_files = files and files.is_muted and (files.has_written or self.stage is not Stage.PREPARING)
+        if files and has_files and os.getpid() == self._pid and launcher.outcome is Outcome.FINISHED:
+            open_files.flush()
+            with file_calls.undiverted():
+                self._place(files, launcher, replaces=True, trusts_recent=True)
+
+
+def _private_files(launcher: Joined) -> PrivateFiles:
+    folder = Path(launcher.folder).resolve()
+    ours = [folder.parent.parent, *([] if "://" in launcher.place else [Path(launcher.place)])]
+    records = [read_json(each) or {} for each in folder.parent.glob("*/record.json") if each.parent != folder]
+    working_folder = launcher.working_folder
+    is_shared = launcher.rank > 0 and any(each.get("working_folder") == working_folder for each in records)
+    return PrivateFiles(launcher.private, Scope([folder, *ours]), is_shared)
+
+
+def _is_anothers(path: Path, files: PrivateFiles, launcher: Joined) -> bool:
+    return path.exists() and path.stat().st_mtime >= launcher.begun_at and path not in files.made
+
+
+MUTING = Muting()

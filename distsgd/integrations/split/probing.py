@@ -1,0 +1,87 @@
+"""Runs the pass that all machines repeat in a checking step, with the same random numbers on each."""
+
+import random
+import zlib
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from distsgd.core.quotas import Batch
+from distsgd.core.variables import members_of, variables
+from distsgd.integrations.split.data import IndexedData, StreamedData
+from distsgd.own_loop import random_states
+from distsgd.own_loop.fingerprints import fingerprint
+from distsgd.own_loop.split.loss_graph import is_narrow
+from distsgd.own_loop.split.losses import tensors_in
+from distsgd.own_loop.split.probes import Probe, projecting
+from distsgd.own_loop.split.split import Split
+
+GENERATORS = torch.Generator, random.Random, np.random.Generator, np.random.RandomState
+MOST_MEMBERS = 200  # of an object that is searched for them
+
+
+class Probing:
+    """One such pass of this process."""
+
+    def __init__(self, split: Split, data: IndexedData | StreamedData, samples: Batch) -> None:
+        self.split = split
+        self.data = data
+        self.loss: Tensor | None = None  # the script's own, before a framework has divided or scaled it
+        self._device = split.parameters[0].device
+        self._is_noisy = split.is_in_doubt and self._marks_of(samples) != self._marks_of(samples)
+        self._global_states: object = None
+        self._own_states: object = None
+        self._prepare_reading()
+
+    def _prepare_reading(self) -> None:
+        self.data.close()
+        self.split.draw_alike()
+
+    def _marks_of(self, samples: Batch) -> list[int]:
+        self._prepare_reading()
+        self.data.expect([samples], list, is_plain=False)
+        return [fingerprint(each.detach()) for each in tensors_in(self.data.read())]
+
+    def begin(self) -> None:
+        """Call this once the batch is read."""
+        self.split.draw_alike()
+        self._global_states = random_states.comparable(self._device)
+        self._own_states = [*_own_states()]
+
+    def backward(self, backward: Callable[[float], object], loss: Tensor, weight: float | None) -> None:
+        """`backward` gets the factor for the loss. Without a `weight`, this pass trains nothing."""
+        own = loss if self.loss is None else self.loss
+        parameters = self.split.parameters
+        is_coarse = self._device.type != "cpu" or any(each.itemsize < 4 for each in parameters) or is_narrow(own)
+        with projecting(own, parameters, discards=weight is None) as gradient:
+            backward(float(not self.split.is_sharded) if weight is None else weight)
+        is_noisy = self._is_noisy or self._own_states != [*_own_states()]
+        self.split.dealer.probe = Probe(float(own.detach()), is_coarse, is_noisy, self._setup(), gradient)
+
+    def _setup(self) -> int:
+        """Two kinds of GPU may turn one seed into other dropout masks."""
+        device = self._device
+        has_drawn = self._global_states != random_states.comparable(device)
+        kind = torch.cuda.get_device_name(device) if device.type == "cuda" else device.type
+        has_workers = bool(getattr(self.data.loader, "num_workers", 0))
+        return zlib.crc32(repr([has_drawn and kind, has_workers, self.split.terms.own.processes]).encode())
+
+
+def _own_states() -> Iterator[Any]:
+    """Yield the states of the script's own generators, which we cannot make equal on all machines."""
+    for value in variables().values():
+        members = members_of(value)
+        for each in (value, *(members.values() if len(members) <= MOST_MEMBERS else ())):
+            if type(each) in GENERATORS:
+                yield _state_of(each)
+
+
+def _state_of(generator: Any) -> Any:
+    if isinstance(generator, torch.Generator):
+        return fingerprint(generator.get_state())
+    if isinstance(generator, np.random.Generator):
+        return repr(generator.bit_generator.state)
+    return repr(generator.getstate() if isinstance(generator, random.Random) else generator.get_state())

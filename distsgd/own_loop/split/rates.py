@@ -1,0 +1,35 @@
+"""Gives the added machines the learning rates of the first, whose script alone decides on them."""
+
+import zlib
+
+from torch import Tensor
+
+from distsgd.own_loop.split import messages
+from distsgd.own_loop.split.polling import poll
+from distsgd.own_loop.stepper import Stepper
+from distsgd.own_loop.together import say
+
+
+class Rates:
+    """The rates of one machine's parameter groups."""
+
+    def __init__(self, stepper: Stepper) -> None:
+        self.stepper = stepper
+        self._has_said = False
+
+    def checksum(self) -> int:
+        return zlib.crc32(repr(self._own()).encode())
+
+    def take_first(self, first: int) -> None:
+        """All members call this together."""
+        own = self._own()
+        rates = poll(self.stepper, own).get(first, own)
+        for group, before, rate in zip(self.stepper.inner.groups, own, rates, strict=True):
+            if rate != before:
+                group["lr"] = group["lr"].fill_(rate) if isinstance(group["lr"], Tensor) else rate
+        if rates != own and not self._has_said:
+            self._has_said = True
+            say(self.stepper, messages.FIRST_RATE)
+
+    def _own(self) -> list[float]:
+        return [float(group.get("lr") or 0.0) for group in self.stepper.inner.groups]
