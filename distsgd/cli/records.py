@@ -1,6 +1,7 @@
 """Keeps a launcher's record up to date, in the meeting place and in its folder, and reads those of the others."""
 
 import contextlib
+import math
 from pathlib import Path
 
 from distsgd.cli import entering, screen
@@ -14,6 +15,7 @@ from distsgd.core.joined import GROW, Outcome
 from distsgd.core.meeting.store import get_json
 
 LOOK_S = 30.0  # between two looks at the others. The closing summary needs their records even if the place is gone
+STILL_S = 5.0  # it looks so much more often while an added machine takes no step
 ENDING_S = 3.0  # the longest wait for their last records
 
 
@@ -129,7 +131,10 @@ class Records:
             self._has_stepped = True
         members = {int(rank): name for rank, name in report.get("members", {}).items()}
         new = {rank: name for rank, name in members.items() if rank != self.seat.rank and name not in self._compared}
-        if new or env.now() > self._look_at_s:
+        stands_still = env.unix_time() - report.get("stepped_at", math.inf) > STILL_S and not report.get(
+            "owns_job", True
+        )
+        if new or env.now() > self._look_at_s - stands_still * (LOOK_S - STILL_S):
             self._read_others()
         if members and self._met_in != report["training"]:
             self._met_in = report["training"]

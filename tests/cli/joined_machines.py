@@ -53,6 +53,7 @@ class Machine:
 
     def __init__(self, folder, forks=False):
         self.folder, self.process = folder, None
+        self.working_folder = folder
         self.forks = forks
         folder.mkdir()
         (folder / "output").touch()
@@ -62,8 +63,8 @@ class Machine:
     def start(self, *words, **variables):
         words = forked(words, os.environ | VARIABLES) if self.forks else words
         with (self.folder / "output").open("a") as output:
-            options = {"cwd": self.folder, "env": os.environ | VARIABLES | variables, "stdin": subprocess.DEVNULL}
-            self.process = subprocess.Popen(words, stdout=output, stderr=output, **options)
+            options = {"cwd": self.working_folder, "env": os.environ | VARIABLES | variables}
+            self.process = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=output, stderr=output, **options)
 
     @property
     def output(self):

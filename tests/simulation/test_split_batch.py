@@ -1,6 +1,7 @@
 """A split batch on the virtual clock: the script's own result, no sample left out, and no machine that harms."""
 
 import random
+from collections import defaultdict
 from dataclasses import replace
 
 import pytest
@@ -34,11 +35,15 @@ class Run:
         self.terms = Terms(shape=shape, own=shape, is_free=is_free, find_cutting=lambda: Cutting(loss))
         self.samples = scenario.steps * shape.samples
         self.times = {}  # at which each step has first ended
+        self.owners = defaultdict(set)  # of each step: the machines that have taken it as the owner of the job
         self.accounts = {}  # each machine's last state
         self.training = simulate(scenario, self._script)
         self.log = "\n".join(self.training.world.log)
         rule = self.training.broken_rule()
         assert rule is None, f"{rule}\n{self.log}"
+
+    def ends_here(self, participant):
+        return False
 
     def speedup(self, first=0, last=None):
         last = last or self.scenario.steps
@@ -101,8 +106,9 @@ class Run:
                 for _ in range(2 * (turn is Turn.TRIAL)):
                     with split.timing(1):
                         compute(1)
-                if turn is Turn.JUMP and self.replay_s:
-                    training.world.sleep(self.replay_s)
+                for _ in range(self.replay_s * (turn is Turn.JUMP)):
+                    participant.note_replay()
+                    training.world.sleep(1)
                 if turn is Turn.COMPUTE:
                     self.times.setdefault(0, training.world.time_s)
                     attempt()
@@ -113,6 +119,9 @@ class Run:
                     weights.grad = None
                     split.must_repeat()
                     self.times.setdefault(participant.completed_steps, training.world.time_s)
+                    self.owners[participant.completed_steps] |= {rank} & {participant.owner}
+                    if self.ends_here(participant):
+                        break
             self.accounts[rank] = split.state_dict()
             participant.finish()
             self.weights = weights.detach()

@@ -1,5 +1,8 @@
 """Tells the owner of a job which members hang. They send heartbeats, but it waits for them far longer than usual."""
 
+import sys
+import threading
+import traceback
 from collections import Counter, deque
 from collections.abc import Mapping
 from typing import Any
@@ -8,6 +11,7 @@ from distsgd.core.elastic import timing
 from distsgd.core.elastic.activity import Activity
 
 RECENT_STEPS = 64
+STOOD_STILL = "stood still"
 
 
 class Hanging:
@@ -46,3 +50,8 @@ class Hanging:
 
     def _busy_s(self, now_s: float) -> float:
         return 0.0 if self._begun_s is None else now_s - self._begun_s - self._waited_s
+
+
+def where_script_is() -> str:
+    """Return the stack of the main thread, as in a traceback."""
+    return "".join(traceback.format_stack(sys._current_frames().get(threading.main_thread().ident or 0))).rstrip()

@@ -72,7 +72,8 @@ class Lookout:
         if 2 * len(staying) <= len(view.members) and env.now() - heartbeats.woke_s < head_start_s:
             return  # so may half, while this process was frozen with its server
         if roster.has_state and roster.name in staying.values() and staying != stored.members:
-            why = f"{named([rank for rank in stored.members if rank not in staying])} left" if silent else view.why
+            how = roster.why_stuck if silent <= roster.stuck else "left"
+            why = f"{named([rank for rank in stored.members if rank not in staying])} {how}" if silent else view.why
             if self.rendezvous.propose(view := View(view.number + 1, staying, why, None, roster.rank)):
                 roster.adopt(view)
             roster.look_now.set()

@@ -7,7 +7,7 @@ from distsgd.core.aliases import alias
 from distsgd.core.elastic import timing
 from distsgd.core.elastic.activity import Activity, Stage
 from distsgd.core.elastic.connections import Key, Peer
-from distsgd.core.elastic.hanging import Hanging
+from distsgd.core.elastic.hanging import STOOD_STILL, Hanging
 from distsgd.core.elastic.heartbeats import Heartbeats
 from distsgd.core.elastic.lookout import Lookout
 from distsgd.core.elastic.rendezvous import NO_VIEW, View
@@ -218,6 +218,7 @@ class Membership(Roster):
     def _drop_hanging(self, hanging: Hanging, waited_s: float) -> None:
         awaited = self._awaited()
         if ranks := hanging.found_in({rank: peer.status for rank, peer in awaited.items()}, waited_s, env.now()):
+            self.why_stuck = STOOD_STILL
             self.stuck = self.stuck | {awaited[rank].name for rank in ranks}
             self.settings.say_soon(f"leaves out {named(ranks)}, whose script has stood still for {waited_s:.0f} s")
 

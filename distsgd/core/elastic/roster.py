@@ -12,6 +12,7 @@ from distsgd.core.elastic.activity import Activity, Stage
 from distsgd.core.elastic.connections import Connections, Key, Peer
 from distsgd.core.elastic.directory import Directory
 from distsgd.core.elastic.endpoint import PORT, endpoint
+from distsgd.core.elastic.hanging import STOOD_STILL, where_script_is
 from distsgd.core.elastic.outage import Outage
 from distsgd.core.elastic.rendezvous import NO_VIEW, View
 from distsgd.core.elastic.settings import PeerSettings, named
@@ -33,6 +34,7 @@ class Roster:
         self.entry = NO_VIEW, -1  # the first view seen with this worker, and the number of the last one without it
         self.gone: dict[str, str] = {}  # name -> why
         self.stuck: set[str] = set()  # members that send heartbeats, but have let this one wait for timeout_s
+        self.why_stuck = "left"
         self.outage = Outage(settings)
         self.activity = Activity()
         self.step = self.exchanges = 0  # the worker sets these
@@ -187,3 +189,5 @@ class Roster:
         why = " (the others could not hear it)" if why == f" (worker {self.rank} left)" else why
         why *= view.number <= self.view.number + 1  # a later view has another cause
         self.settings.say_soon(f"was left out at step {self.step}{why}, and joins again")
+        if STOOD_STILL in why and self.settings.seats:
+            self.settings.say_soon(f"stands here:\n{where_script_is()}")

@@ -24,6 +24,7 @@ from distsgd.integrations.elastic.team import ONLY_ONE, Team
 from distsgd.integrations.muting.stages import MUTING
 from distsgd.integrations.parts import put_inside
 from distsgd.integrations.patching import surround, surround_all
+from distsgd.integrations.pytorch.loops import running_loops
 from distsgd.integrations.script_loop import ending
 from distsgd.integrations.script_loop.feeds import SplitBatches, feed_of
 from distsgd.integrations.script_loop.loaders import ScriptLoader
@@ -133,6 +134,7 @@ class ElasticAccelerator:
         loop.ends_at_total = loader.length is None
         loop.on_batch = partial(setattr, loader.loader, "end_of_dataloader")  # a stream ends elsewhere
         if isinstance(feed, SplitBatches):
+            feed.position.best_values.add_sums(next((each.sums for each in running_loops()), ()))
             self._split = SplitAccelerator(accelerator, outer, loop, feed, schedulers)
         compared = self._split.compared if self._split else {ACCUMULATION: accumulation}
         assert self._found.data is not None

@@ -159,7 +159,7 @@ def _rename(files: PrivateFiles, call: Call, /, src: Any, dst: Any, **options: A
     old = _absolute(src)
     new = _absolute(dst)
     with undiverted():
-        if not (old and new and (old == new or files.rename(old, new))):
+        if not (old and new and files.rename(old, new)):
             call(src, dst, **options)
 
 

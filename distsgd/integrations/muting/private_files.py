@@ -73,8 +73,10 @@ class PrivateFiles:
     def to_write(self, path: Path, keeps_content: bool = False) -> Path:
         """Return where the script may write this file."""
         source = self.to_read(path)
-        if not self.is_muted or path not in self.scope or not self.to_read(path.parent).is_dir():
+        if not self.is_muted or path not in self.scope:
             return path
+        if not self.to_read(path.parent).is_dir():
+            return source
         if source == path and self._may_be_real(path):
             return self._made_here(path)
         twin = self.twin(path)
@@ -96,8 +98,10 @@ class PrivateFiles:
 
     def to_make(self, folder: Path) -> Path:
         """Return where the script may make a folder. In its own working folder, native code finds it too."""
-        if not self.is_muted or folder not in self.scope or not self.to_read(folder.parent).is_dir():
+        if not self.is_muted or folder not in self.scope:
             return folder
+        if not self.to_read(folder.parent).is_dir():
+            return self.to_read(folder)
         is_own = self.may_add or (folder.is_relative_to(self.scope.working_folder) and not self.is_shared)
         is_new = self.to_read(folder) == folder and folder.parent.is_dir() and not os.path.lexists(folder)
         if is_own and is_new and not self.is_replay:
@@ -125,6 +129,8 @@ class PrivateFiles:
         source = self.to_read(old)
         if not os.path.lexists(source) or not self.to_read(new.parent).is_dir():
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), str(old))
+        if old == new:
+            return True
         is_false = self._is_marked(old, self.replayed.__contains__)
         target = self.to_write(new)
         is_free = not (self.is_muted and old in self.scope) or (self.may_add and old in self._own)

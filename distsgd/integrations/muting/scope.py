@@ -27,6 +27,6 @@ class Scope:
         folder = next(each for each in (path, *path.parents) if each in self._rules)
         names = path.relative_to(folder).parts
         is_setting = path.is_relative_to(home := Path.home()) and str(path.relative_to(home)).startswith(".")
-        is_free = any("cache" in name.lower() or name == "wandb" for name in names[:-1] or names)
-        is_free |= path.suffix == ".lock" or path.name in ("wandb", ".cache", "__pycache__")
+        folders = names[:-1] if path.suffix else names
+        is_free = path.suffix == ".lock" or any("cache" in name.lower() or name == "wandb" for name in folders)
         return self._rules[folder] and not is_free and not (is_setting and folder == Path("/"))

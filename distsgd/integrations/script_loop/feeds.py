@@ -130,6 +130,7 @@ class SplitBatches:
         passes.current = None
         if passes.split.must_repeat():
             position.batches = max(self._first_of_step, epoch * per_epoch)
+            position.best_values.restore()
             if passes.split.accumulates_by_hand:
                 passes.participant.say(COUNTS_TWICE)
                 passes.split.note_inexact(Inexact.REPEATED)

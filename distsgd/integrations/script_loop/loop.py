@@ -331,7 +331,7 @@ class ScriptLoop:
         place = self.position.batches
         if self._head_start is None:
             self._head_start = (number_named(COUNTERS) or self.counted) - self.counted
-        if before is not Phase.BEHIND:
+        if before not in (Phase.BEHIND, Phase.COMPUTING):
             self.position.best_values.note()
         self._turn = turn = self.participant.begin_step()
         if before is Phase.BEHIND:

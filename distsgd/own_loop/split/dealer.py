@@ -262,7 +262,8 @@ class Dealer:
         checks = self.agreed.checks
         problems = self.drift.problems() if self.settings.check else {}
         if checks.is_running and self.agreed.deal:
-            problems |= checks.judge({rank: Probe.of(row) for rank, row in poll(stepper, self.probe.row).items()})
+            probes = {rank: Probe.of(row) for rank, row in poll(stepper, self.probe.row).items()}
+            problems |= dict.fromkeys(reports.keys() - probes.keys(), "") | checks.judge(probes)
         self.probe = Probe()
         if problem := problems.get(stepper.worker.rank):
             raise WrongMachineError(problem)

@@ -1,5 +1,6 @@
 """Compares the losses of a continued training with those before its checkpoint, to notice other data or labels."""
 
+import statistics
 from collections import deque
 from collections.abc import Callable
 
@@ -35,5 +36,5 @@ class Past:
         self._before = []
         now = self.losses()
         spread = max(before) - min(before)
-        if min(now) > max(before) + spread or max(now) < min(before) - 2 * spread:
+        if not min(before) - 2 * spread <= statistics.median(now) <= max(before) + spread:
             self._say(JUMPS % (min(before), max(before), min(now), max(now)))

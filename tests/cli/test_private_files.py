@@ -1,0 +1,130 @@
+"""A muted script sees its files as it would without muting, and changes no real one."""
+
+import builtins
+import io
+import os
+import shutil
+import tempfile
+import threading
+from contextlib import ExitStack, chdir, contextmanager
+from pathlib import Path
+from unittest import mock
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from distsgd.integrations.muting import file_calls, open_files
+from distsgd.integrations.muting.private_files import PrivateFiles
+from distsgd.integrations.muting.scope import Scope
+
+FILES = st.sampled_from(["log", "new", "out/best", "out/last", "more/last", "more/best"])
+FOLDERS = st.sampled_from(["out", "more"])
+ACTIONS = {
+    "write": lambda name: Path(name).write_text("written"),
+    "append": lambda name: append(name),
+    "delete": lambda name: Path(name).unlink(),
+    "touch": lambda name: Path(name).touch(),
+    "copy": lambda old, new: old != new and shutil.copy2(old, new),
+    "rename": lambda old, new: Path(old).replace(new),
+    "make": lambda name: Path(name).mkdir(exist_ok=True),
+    "clear": lambda name: shutil.rmtree(name),
+    "move": lambda old, new: Path(new).exists() or shutil.move(old, new),
+}
+STEPS = st.one_of(
+    st.tuples(st.sampled_from(["write", "append", "delete", "touch"]), FILES),
+    st.tuples(st.sampled_from(["copy", "rename"]), FILES, FILES),
+    st.tuples(st.sampled_from(["make", "clear"]), FOLDERS),
+    st.tuples(st.just("move"), FOLDERS, FOLDERS),
+)
+
+
+def append(name):
+    with Path(name).open("a") as file:
+        file.write("more")
+
+
+def seen():
+    return {str(each): each.is_dir() or each.read_text() for each in Path().rglob("*")}
+
+
+@contextmanager
+def in_folder():
+    with tempfile.TemporaryDirectory() as folder, chdir(folder):
+        Path("out").mkdir()
+        for name in ("log", "out/best"):
+            Path(name).write_text(name)
+        yield
+
+
+@contextmanager
+def muted(is_shared=True):
+    """The replaced functions are put back afterwards."""
+    with ExitStack() as stack:
+        private = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        for module in (os, shutil, io, builtins):
+            stack.callback(vars(module).update, dict(vars(module)))
+        stack.enter_context(mock.patch.object(file_calls, "_HAS_BEGUN", threading.Event()))
+        stack.callback(file_calls.divert_to, None)
+        file_calls.divert_to(files := PrivateFiles(private, Scope([private]), is_shared))
+        yield files
+
+
+def outcomes(steps):
+    found = []
+    for name, *paths in steps:
+        try:
+            ACTIONS[name](*paths)
+            found.append(seen())
+        except FileNotFoundError:
+            found.append("not found")
+    return found
+
+
+@given(st.lists(STEPS, max_size=8), st.booleans(), st.booleans())
+@settings(max_examples=300, derandomize=True, deadline=None)
+def test_a_script_sees_what_it_would_alone_and_changes_no_earlier_file(steps, is_shared, may_add):
+    with in_folder():
+        expected = outcomes(steps)
+    with in_folder():
+        before = seen()
+        with muted(is_shared) as files:
+            files.may_add = may_add and not is_shared
+            assert outcomes(steps) == expected
+        after = seen()
+    assert {name: after.get(name) for name in before} == before
+    assert after == before or not is_shared
+
+
+def test_an_open_log_goes_on_after_its_true_rows():
+    with in_folder(), muted() as files, Path("log").open("w") as log:
+        log.write("replayed")
+        open_files.flush()
+        with file_calls.undiverted(), open_files.following(files):
+            files.unmute()
+        print(" goes on", end="", file=log, flush=True)
+        assert Path("log").read_text() == "log goes on"
+
+
+def test_a_file_from_a_replay_stays_false_until_it_is_written_anew():
+    with in_folder(), muted() as files:
+        files.is_replay = True
+        for name in ("draft", "log", "last"):
+            Path(name).write_text("false")
+        files.is_replay = False
+        Path("draft").replace("best")
+        append("log")
+        Path("last").write_text("true")
+        assert [files.is_true(Path(name).absolute()) for name in ("best", "log", "last")] == [False, False, True]
+
+
+@pytest.mark.parametrize(
+    ("name", "is_result"),
+    [
+        *((name, True) for name in ("out/best.pt", "cached_model.pt", "/data/run/log.csv", "~/runs/log.csv")),
+        *((name, False) for name in ("data_cache/x.npy", "wandb/x", "x.lock", "/dev/null", "~/.netrc", "../other")),
+    ],
+)
+def test_caches_and_temporary_files_are_no_results(name, is_result):
+    with in_folder():
+        assert (Path(name).expanduser().absolute() in Scope([])) == is_result
