@@ -12,6 +12,7 @@ trainings.json    for each training of this start: `begun_at`, `last_step_at` or
 error.json        the `text` and `pid` of an uncaught error, and whether that `is_mistake` in the script
 muted             a process of the command begins muted, because this machine is added or continues its training
 private/          the files that the script has written while it was muted
+needs-answers     the script has failed after a POST request that was held back, so it may send those
 trackers.json     the ids of the script's runs of W&B
 leave             asks the training to save and to exit. Until then its name is stay, because the disk may get full
 

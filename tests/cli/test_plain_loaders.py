@@ -7,6 +7,8 @@ import pytest
 from environments import python_with
 from test_split_adapters import EXACT, alone, assert_own_result
 
+from distsgd.own_loop.split.checking import FIRST_PAUSE
+
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 PAIR = *EXACT, "--machines", "2", "--set", "quotas=[2,1]"
 SCRIPT = """
@@ -172,7 +174,8 @@ def test_two_machines_divide_the_scripts_own_batches(machines, kind):
     assert_own_result(machines, expected, first, second)
     whole = machines.all[0].batches
     assert len(first.batches) == len(second.batches) == len(whole)
-    assert [one + other for one, other in zip(first.batches, second.batches, strict=True)][1:] == whole[1:]
+    together = [one + other for one, other in zip(first.batches, second.batches, strict=True)]
+    assert together[1:] == [each * (2 if step == FIRST_PAUSE else 1) for step, each in enumerate(whole)][1:]  # a check
     assert "not exact" not in machines.outputs.lower()
 
 

@@ -237,8 +237,11 @@ def test_the_best_checkpoint_and_early_stopping_survive_a_stop(machines, acceler
     assert not (machine.folder / "result.pt").exists(), machines.outputs
     machines.join(words, *flags, on=machine)
     assert_own_result(machines, expected, machine)
-    assert "keeps the earlier best.pt" in machine.output
-    assert machine.output.count(".pt with the CURRENT weights") == 1
+    if flags == EXACT:  # the replay is muted
+        assert len([*machine.folder.glob("best-*.pt")]) == 1
+    else:
+        assert "keeps the earlier best.pt" in machine.output
+        assert machine.output.count(".pt with the CURRENT weights") == 1
     assert machine.output.count("restores only bad_epochs, best, stopper.counter.") == 1
 
 

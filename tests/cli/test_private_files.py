@@ -4,6 +4,7 @@ import builtins
 import io
 import os
 import shutil
+import subprocess
 import tempfile
 import threading
 from contextlib import ExitStack, chdir, contextmanager
@@ -62,6 +63,7 @@ def muted(is_shared=True):
     """The replaced functions are put back afterwards."""
     with ExitStack() as stack:
         private = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        stack.enter_context(mock.patch.object(subprocess.Popen, "wait", subprocess.Popen.wait))
         for module in (os, shutil, io, builtins):
             stack.callback(vars(module).update, dict(vars(module)))
         stack.enter_context(mock.patch.object(file_calls, "_HAS_BEGUN", threading.Event()))
@@ -96,14 +98,39 @@ def test_a_script_sees_what_it_would_alone_and_changes_no_earlier_file(steps, is
     assert after == before or not is_shared
 
 
-def test_an_open_log_goes_on_after_its_true_rows():
-    with in_folder(), muted() as files, Path("log").open("w") as log:
+@pytest.mark.parametrize("mode", ["w", "w+", "a"])
+def test_an_open_log_goes_on_after_its_true_rows(mode):
+    """Another process of the machine has unmuted first."""
+    with in_folder(), muted() as files, Path("log").open(mode) as log:
         log.write("replayed")
         open_files.flush()
-        with file_calls.undiverted(), open_files.following(files):
+        with file_calls.undiverted():
             files.unmute()
+            with open_files.following(files):
+                files.unmute()
         print(" goes on", end="", file=log, flush=True)
         assert Path("log").read_text() == "log goes on"
+
+
+def test_another_program_may_fill_a_folder_anew():
+    with in_folder(), muted():
+        shutil.rmtree("out")
+        Path("out").mkdir()
+        subprocess.run("echo unpacked > out/data", shell=True, check=True)
+        assert Path("out/data").read_text() == "unpacked\n"
+
+
+def test_a_file_is_only_this_machines_until_another_changes_it():
+    with in_folder(), muted(is_shared=False) as files:
+        files.may_add = True
+        Path("settings").write_text("ours")
+        append("shared log")
+        with file_calls.undiverted():
+            assert not Path("shared log").exists()
+            files.mark_own()
+            assert not files.is_anothers(Path("settings").absolute(), since=0)
+            append("settings")
+            assert files.is_anothers(Path("settings").absolute(), since=0)
 
 
 def test_a_file_from_a_replay_stays_false_until_it_is_written_anew():

@@ -52,7 +52,7 @@ def test_trainer_resumes_from_its_own_checkpoint_under_a_new_name(machines):
         (each.folder / "batches").unlink()
         machines.join(trainer(resumes=10), *FLAGS, on=each)
     assert_own_result(machines, expected, *pair)
-    assert len(pair[0].samples + pair[1].samples) == 4 * 12
+    assert len(pair[0].samples + pair[1].samples) == 4 * 12 + 4  # both compute one batch, for the check
 
 
 @pytest.mark.parametrize("name", ["with_lightning", "with_accelerate"])

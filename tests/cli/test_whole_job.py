@@ -7,6 +7,7 @@ import csv
 import json
 import signal
 import sys
+import textwrap
 from functools import partial
 
 import pytest
@@ -26,6 +27,24 @@ ADAPTERS = {  # the script, its packages and its options
 LINES = "reading", "forward", "backward", "after the step", "evaluation", "report"
 FLAGS = "--batch", "split", "--method", "allreduce"
 PAIR = "--machines", "2", "--set", "quotas=[1,1]"
+SMALL = """
+import json, os, time, torch, urllib.request
+os.makedirs("out", exist_ok=True)
+def training():
+    torch.manual_seed(0)
+    model = torch.nn.Linear(2, 1)
+    optimizer = torch.optim.SGD(model.parameters(), 0.01)
+    data = torch.utils.data.DataLoader(torch.randn(12, 2), 4)
+    def train_epoch():
+        for x in data:
+            print([], file=open("batches", "a"))
+            time.sleep(0.2 * os.path.exists("../slow"))
+            optimizer.zero_grad()
+            model(x).square().mean().backward()
+            optimizer.step()
+        return model.bias.item()
+    return (train_epoch() for _ in range(8))
+"""
 OF_STATE = "epoch", "step", "loss", "eval_loss", "learning_rate"
 
 
@@ -263,6 +282,54 @@ def test_a_continued_training_names_a_jump_of_its_loss(plain, machines):
     machines.ends(first)
     assert machines.ends(plain.join(on=first, feature_scale=-1)) == [0], first.output
     assert "THE LOSS HAS JUMPED" in first.output
+
+
+def stopped_and_continued(machines, code, at_batch):
+    """Return the machine, and one on which the script has run alone."""
+    (file := machines.folder / "train.py").write_text(SMALL + textwrap.dedent(code))
+    words = python_with(), str(file)
+    with machines.slowly():
+        first = machines.join(words, *FLAGS, "--machines", "1")
+        machines.until_batches(first, at_batch)
+        assert machines.type_in("stop").returncode == 0
+    machines.ends(first)
+    (alone := machines.add()).start(*words)
+    assert machines.ends(alone, machines.join(words, *FLAGS, on=first)) == [0, 0], machines.outputs
+    return first, alone
+
+
+def test_a_stop_in_the_second_training_keeps_the_files_of_both(machines):
+    code = """
+        for fold in range(2):
+            log = open(f"out/{fold}.csv", "w")
+            history = []
+            for loss in training():
+                print(loss, file=log, flush=True)
+                history.append(loss)
+            open(f"out/history-{fold}.csv", "w").write(",".join(map(str, history)) * (fold == 0))
+    """
+    first, alone = stopped_and_continued(machines, code, at_batch=24 + 9)
+    assert results_of(first) == results_of(alone)
+
+
+def test_a_replay_gets_the_answers_that_it_needs_and_finds_its_last_best_file(machines, server):
+    code = f"""
+        best_path = None
+        for loss in training():
+            json.load(urllib.request.urlopen("{server.url}", b"score"))["url"]
+            if best_path:
+                os.remove(best_path)
+            open(best_path := f"out/{{loss}}.txt", "w").close()
+    """
+    first, alone = stopped_and_continued(machines, code, at_batch=9)
+    assert results_of(first) == results_of(alone)
+    assert first.output.count("SENDS ITS POST REQUESTS") == 1
+
+
+def test_noise_from_a_generator_of_the_model_passes_the_check(plain, machines):
+    plain.options = {"own_noise": True}
+    first, second = plain.join(*PAIR), plain.join(*PAIR, noise_seed=1)
+    assert machines.ends(first, second) == [0, 0], machines.outputs
 
 
 def test_a_set_has_one_order_on_all_machines_and_starts(machines):

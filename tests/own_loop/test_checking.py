@@ -2,6 +2,7 @@
 
 import math
 import random
+from functools import partial
 
 import pytest
 
@@ -61,5 +62,5 @@ def test_a_continued_training_is_compared_with_its_past(factor, warnings):
         past = Past(said.append)
         past.continue_from([source.gauss(1, 0.1) for _ in range(32)])
         for _ in range(20):
-            past.note(lambda loss=factor * source.gauss(1, 0.1): loss)
+            past.note(partial(float, factor * source.gauss(1, 0.1)))
     assert len(said) == 200 * warnings

@@ -1,4 +1,4 @@
-"""The first machine owns the job: only its script decides, it takes every step, and another takes over if it is lost."""
+"""The first machine owns the job: it decides and takes every step, and another takes over if it is lost."""
 
 import random
 from dataclasses import replace

@@ -31,7 +31,7 @@ WATCHED = {
     "distsgd.own_loop.optimizer",
 }
 MUTED = {
-    *("torch.jit", "safetensors", "tokenizers"),
+    *("torch.jit", "safetensors", "tokenizers", "pyarrow"),
     *("http.client", "httpx", "httpx2"),
     *("huggingface_hub.hf_api", "wandb", "mlflow.tracking.client"),
 }

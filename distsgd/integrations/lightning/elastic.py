@@ -142,10 +142,9 @@ class ElasticFit:
                 self._split.time_passes()
 
     def _begin_step(self) -> Turn:
-        participant = self.participant
-        turn = participant.begin_step()
+        turn = self.participant.begin_step()
         if turn is not Turn.TRIAL:
-            MUTING.follow(participant.is_added, has_begun=participant.completed_steps > 0)
+            MUTING.follow(self.participant)
             _follow_muting(self.trainer)
         return turn
 

@@ -4,6 +4,7 @@ import builtins
 import io
 import os
 import shutil
+import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -20,6 +21,7 @@ Call = Callable[..., Any]
 READ: Choice = PrivateFiles.to_read
 WRITE: Choice = PrivateFiles.to_write
 UPDATE: Choice = partial(PrivateFiles.to_write, keeps_content=True)
+APPEND: Choice = partial(PrivateFiles.to_write, keeps_content=True, appends=True)
 MAKE: Choice = PrivateFiles.to_make
 PATHS: dict[str, dict[str, dict[str, Choice | None]]] = {  # by module and function: its first parameters
     "os": {
@@ -33,6 +35,7 @@ PATHS: dict[str, dict[str, dict[str, Choice | None]]] = {  # by module and funct
     "torch": {"save": {"obj": None, "f": WRITE}, "load": {"f": READ}},
     "torch.jit": {"save": {"m": None, "f": WRITE}, "load": {"f": READ}, "ScriptModule.save": {"": None, "f": WRITE}},
     "safetensors": {"serialize_file": {"tensor_dict": None, "filename": WRITE}, "safe_open": {"filename": READ}},
+    "pyarrow": {"memory_map": {"path": READ}},
     "tokenizers": {"Tokenizer.save": {"": None, "path": WRITE}, "Tokenizer.from_file": {"path": READ}},
 }
 
@@ -63,6 +66,8 @@ def divert_to(files: PrivateFiles | None) -> None:
         for name in ("rename", "replace"):
             _replace(os, name, _rename)
         _replace(shutil, "rmtree", _delete)
+        _replace(os, "system", _run)
+        _replace(subprocess.Popen, "wait", _run)
 
 
 def adapt(module: ModuleType) -> None:
@@ -137,13 +142,14 @@ def _with_paths(
 
 
 def _open(files: PrivateFiles, call: Call, /, file: Any, mode: str = "r", *rest: Any, **options: Any) -> Any:
-    choice = WRITE if {*mode} & {*"wx"} else UPDATE if {*mode} & {*"a+"} else READ
+    choice = WRITE if {*mode} & {*"wx"} else APPEND if "a" in mode else UPDATE if "+" in mode else READ
     return call(file if options.get("opener") else _chosen(files, choice, file), mode, *rest, **options)
 
 
 def _os_open(files: PrivateFiles, call: Call, /, path: Any, flags: int, *rest: Any, **options: Any) -> Any:
     writes = flags & (os.O_ACCMODE | os.O_CREAT)
-    choice = WRITE if flags & (os.O_TRUNC | os.O_EXCL) else UPDATE if writes else READ
+    update = APPEND if flags & os.O_APPEND else UPDATE
+    choice = WRITE if flags & (os.O_TRUNC | os.O_EXCL) else update if writes else READ
     return call(_chosen(files, choice, path), flags, *rest, **options)
 
 
@@ -153,6 +159,11 @@ def _delete(files: PrivateFiles, call: Call, /, path: Any, *rest: Any, **options
             call(path, *rest, **options)
         else:
             files.delete(whole, lambda each: call(path if each == whole else each, *rest, **options))
+
+
+def _run(files: PrivateFiles, call: Call, /, *arguments: Any, **options: Any) -> Any:
+    files.forget_deletions()
+    return call(*arguments, **options)
 
 
 def _rename(files: PrivateFiles, call: Call, /, src: Any, dst: Any, **options: Any) -> None:

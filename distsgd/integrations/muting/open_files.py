@@ -1,13 +1,13 @@
 """Leads the files that a script keeps open, such as its logs, into the private folder and back."""
 
+import fcntl
 import gc
 import io
 import os
+import stat
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-
-import psutil
 
 from distsgd.integrations.muting.private_files import PrivateFiles
 
@@ -18,7 +18,7 @@ def flush() -> None:
     """Write what the script has written so far."""
     for each in gc.get_objects():
         kind = type(each)
-        if kind in (io.TextIOWrapper, io.BufferedWriter) or kind.__name__ in WITH_QUEUES:
+        if kind in (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom) or kind.__name__ in WITH_QUEUES:
             with suppress(OSError, ValueError):  # it is closed
                 each.flush()
 
@@ -32,17 +32,25 @@ def following(files: PrivateFiles) -> Iterator[None]:
         with suppress(OSError):
             target = files.to_write(path, keeps_content=True)
             if not (target.exists() and os.path.samestat(target.stat(), os.fstat(number))):
-                other = os.open(target, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o666)
+                other = os.open(
+                    target, os.O_RDWR | os.O_CREAT | (fcntl.fcntl(number, fcntl.F_GETFL) & os.O_APPEND), 0o666
+                )
+                os.lseek(other, 0, os.SEEK_END)
                 os.dup2(other, number, inheritable=os.get_inheritable(number))
                 os.close(other)
 
 
 def _open_logs(files: PrivateFiles) -> Iterator[tuple[int, Path]]:
-    """Yield the number and the real path of each. What is also open for reading may be a database."""
-    for each in psutil.Process().open_files():
-        path = Path(each.path)
-        is_private = path.is_relative_to(files.root)
-        if getattr(each, "mode", "r") in ("w", "a", "a+") and (is_private or path in files.scope):
-            with suppress(OSError):
-                if not any(os.path.sameopenfile(each.fd, output) for output in (1, 2)):
-                    yield each.fd, files.real(path) if is_private else path
+    """Yield the number and the real path of each. A real file that is also open for reading may be a database."""
+    for link in [*Path("/proc/self/fd").glob("*")]:
+        number = int(link.name)
+        with suppress(OSError):
+            path = Path(str(link.readlink()).removesuffix(" (deleted)"))  # another process may have unmuted already
+            flags = fcntl.fcntl(number, fcntl.F_GETFL)
+            is_output = any(os.path.sameopenfile(number, output) for output in (1, 2))
+            if is_output or not flags & os.O_ACCMODE or not stat.S_ISREG(os.fstat(number).st_mode):
+                continue
+            if path.is_relative_to(files.root):
+                yield number, files.real(path)
+            elif flags & (os.O_WRONLY | os.O_APPEND) and path in files.scope:
+                yield number, path

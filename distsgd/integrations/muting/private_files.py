@@ -2,7 +2,7 @@
 
 files/      each file under its whole real path
 replayed/   a mark for each file that a replay has written, and whose content may therefore be false
-made/       a mark for each real file that this machine has made
+made/       a mark for each real file that this machine has made, as long as nobody else changes it
 """
 
 import errno
@@ -70,14 +70,14 @@ class PrivateFiles:
             return path
         return twin if (self.is_muted and not twin.is_dir()) or not os.path.lexists(path) else path
 
-    def to_write(self, path: Path, keeps_content: bool = False) -> Path:
+    def to_write(self, path: Path, keeps_content: bool = False, appends: bool = False) -> Path:
         """Return where the script may write this file."""
         source = self.to_read(path)
         if not self.is_muted or path not in self.scope:
             return path
         if not self.to_read(path.parent).is_dir():
             return source
-        if source == path and self._may_be_real(path):
+        if source == path and self._may_be_real(path, is_log=appends or "tfevents" in path.name):
             return self._made_here(path)
         twin = self.twin(path)
         twin.parent.mkdir(parents=True, exist_ok=True)
@@ -88,8 +88,6 @@ class PrivateFiles:
                 return path
             shutil.copy2(path, twin)
         self.has_written = True
-        if path in self._own:
-            self.made.set(path)
         if self.is_replay or not keeps_content:
             self.replayed.set(path, self.is_replay)
         if not (keeps_content and source.exists()):
@@ -172,9 +170,28 @@ class PrivateFiles:
     def place(self, path: Path) -> None:
         """Move a private file to its real path. Another process may be doing the same."""
         path.parent.mkdir(parents=True, exist_ok=True)
-        with suppress(FileNotFoundError), replacing(path) as draft:
-            shutil.move(self.twin(path), draft)
-        self.made.set(path)
+        try:
+            with replacing(path) as draft:
+                shutil.move(self.twin(path), draft)
+        except OSError:
+            if os.path.lexists(self.twin(path)):
+                raise
+        else:
+            self.made.set(_stamped(path))
+
+    def mark_own(self) -> None:
+        """Call this when the script can add no more real files."""
+        for path in self._own if self.may_add else ():
+            if path.is_file():
+                self.made.set(_stamped(path))
+
+    def is_anothers(self, path: Path, since: float) -> bool:
+        """Return whether another machine has written the real file since then."""
+        return path.exists() and path.stat().st_mtime >= since and _stamped(path) not in self.made
+
+    def forget_deletions(self) -> None:
+        """Call this when the script starts another program. That sees the real files, and may write them anew."""
+        self._deleted.clear()
 
     def unmute(self) -> None:
         """Make the script's folders real, and drop the private files that would hide real ones."""
@@ -187,8 +204,9 @@ class PrivateFiles:
         self._deleted.clear()
         self._own.clear()
 
-    def _may_be_real(self, path: Path) -> bool:
-        is_new = path.parent.is_dir() and not os.path.lexists(path)
+    def _may_be_real(self, path: Path, is_log: bool) -> bool:
+        """The first machine would add to the same log."""
+        is_new = path.parent.is_dir() and not (os.path.lexists(path) or is_log)
         return self.may_add and (is_new or path in self._own)
 
     def _made_here(self, path: Path) -> Path:
@@ -201,6 +219,12 @@ class PrivateFiles:
     @staticmethod
     def _is_marked(path: Path, has: Callable[[Path], bool]) -> bool:
         return any(map(has, (path, *path.parents)))
+
+
+def _stamped(path: Path) -> Path:
+    """Return a name that changes with the file's content."""
+    found = path.lstat()
+    return path / f"{found.st_mtime_ns}-{found.st_size}"
 
 
 def _copy(source: Path, target: Path) -> None:

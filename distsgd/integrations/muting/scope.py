@@ -9,7 +9,7 @@ from pathlib import Path
 from distsgd.core.script_process import paths_outside
 
 SYSTEM = "/dev", "/proc", "/sys", "/run", "/tmp", "/var/tmp"
-CACHES = "HF_HOME", "TORCH_HOME", "XDG_CACHE_HOME", "TRITON_CACHE_DIR", "TORCH_EXTENSIONS_DIR", "WANDB_DIR"
+CACHES = "HF_HOME", "TORCH_HOME", "XDG_CACHE_HOME", "TRITON_CACHE_DIR", "TORCH_EXTENSIONS_DIR"
 
 
 class Scope:

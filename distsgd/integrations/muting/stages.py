@@ -7,22 +7,34 @@ Once a machine owns the job or has the final model, its true files move into pla
 import atexit
 import logging
 import os
+import sys
 import threading
 from collections.abc import Callable
 from enum import Enum, auto
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from distsgd.core.files import read_json
 from distsgd.core.joined import Joined, Outcome, joined, splits
+from distsgd.core.script_process import FINISHED
 from distsgd.integrations.muting import file_calls, open_files
 from distsgd.integrations.muting.private_files import PrivateFiles
 from distsgd.integrations.muting.scope import Scope
 from distsgd.integrations.muting.trackers import Trackers
 
+if TYPE_CHECKING:
+    from distsgd.own_loop.participant.participant import Participant
+
 log = logging.getLogger("distsgd")
 CHANGING = "PUT", "PATCH", "DELETE"
 KEPT = "distsgd: this machine leaves its script's files in %s, because another machine writes into their folder"
 REPLAYED = "distsgd: a replay has written these files with later weights, so they stay in %s: %s"
+SENDS_POSTS = (
+    "distsgd: the script has failed right after a POST that was held back, so it may need the answer. "
+    "From its next start on, this machine SENDS ITS POST REQUESTS, also in a replay"
+)
+NOT_FOUND = "distsgd: if the script misses a file that it has written itself, pass --own-files on this added machine"
+NEEDS_ANSWERS = "needs-answers"  # in the launcher's folder
 SHOWN = 5  # files
 
 
@@ -46,6 +58,9 @@ class Muting:
         self._launcher: Joined | None = None  # unless nothing is ever muted
         self._files: PrivateFiles | None = None
         self._pid = 0
+        self._is_overtaken = False  # it has only taken a final model, and has had that training's results before
+        self._needs_answers = False  # to its POST requests
+        self._has_held_post = False  # since its last batch
 
     @property
     def is_possible(self) -> bool:
@@ -60,7 +75,10 @@ class Muting:
         if not self.is_muted or method.upper() != "POST":
             return self.is_muted and method.upper() in CHANGING
         is_needed = self.stage is Stage.PREPARING or (self.stage is Stage.ADDED and self.is_in_step())
-        return not is_needed and threading.current_thread() is threading.main_thread() and os.getpid() == self._pid
+        is_main = threading.current_thread() is threading.main_thread() and os.getpid() == self._pid
+        is_held = is_main and not (is_needed or self._needs_answers)
+        self._has_held_post |= is_held
+        return is_held
 
     def start(self) -> None:
         """Call this before the script begins."""
@@ -69,37 +87,42 @@ class Muting:
         self._launcher = launcher
         self._pid = os.getpid()
         self.trackers.runs = Path(launcher.folder, "trackers.json")
+        self._needs_answers = Path(launcher.folder, NEEDS_ANSWERS).exists()
         atexit.register(self._end, launcher)
+        atexit.register(self._explain_error, launcher)
         if launcher.muted.exists():
             self.is_added = launcher.rank > 0 and not launcher.own_files
             self._enter(Stage.PREPARING)
 
     def release(self) -> None:
         """Never mute this script. It makes its own `DistributedOptimizer`, and so knows its rank."""
-        self.follow(is_added=False, has_begun=False)
+        self.is_added = False
+        if self._launcher and self.stage is not Stage.FREE:
+            self._enter(Stage.FREE, is_new=True)
         self._launcher = None
 
-    def follow(self, is_added: bool, has_begun: bool = True, is_replay: bool = False) -> None:
-        """Call this before each step. A training that `has_begun` has written its first files in an earlier start."""
+    def follow(self, participant: "Participant", is_replay: bool = False) -> None:
+        """Call this before each step, and before each batch of a replay."""
         if self._launcher is None:
             return
-        was_added = self.is_added
-        self.is_added = is_added and not self._launcher.own_files
-        stage = Stage.REPLAYING if is_replay else Stage.ADDED if self.is_added else Stage.FREE
+        self._has_held_post = False
+        self._is_overtaken = participant.is_over and _has_begun_next(self._launcher)
+        self.is_added = participant.is_added and not self._launcher.own_files
+        stage = Stage.REPLAYING if is_replay or self._is_overtaken else Stage.ADDED if self.is_added else Stage.FREE
         if stage is not self.stage:
-            self._enter(stage, is_new=self.stage is Stage.PREPARING and not has_begun)
+            self._enter(stage, is_new=self.stage is Stage.PREPARING and not participant.completed_steps)
         if is_replay and self._files:
             self._files.recent.clear()
-        if was_added and not self.is_added:
-            self.trackers.begin()
 
     def _enter(self, stage: Stage, is_new: bool = False) -> None:
+        """A training that `is_new` has written no files in an earlier start."""
         launcher = self._launcher
         assert launcher is not None
         if stage is not Stage.PREPARING:
             open_files.flush()
         with file_calls.undiverted():
             files = self._files = self._files or _private_files(launcher)
+            files.mark_own()
             with open_files.following(files):
                 if stage is Stage.FREE:
                     self._place(files, launcher, replaces=is_new)
@@ -111,6 +134,8 @@ class Muting:
             if stage is not Stage.PREPARING:
                 launcher.note_muted(self.is_added)
         self.stage = stage
+        if stage is Stage.FREE:
+            self.trackers.begin()
 
     def _place(self, files: PrivateFiles, launcher: Joined, replaces: bool, trusts_recent: bool = False) -> None:
         """The owner's earlier files stay, unless its script `replaces` them on purpose."""
@@ -121,7 +146,7 @@ class Muting:
         if is_own or (replaces and not trusts_recent):
             is_wanted = files.is_recent if self.stage is Stage.REPLAYING else bool
             placed = [each for each in true if not each.exists() or (replaces and is_wanted(each))]
-        elif files.is_shared or any(_is_anothers(each, files, launcher) for each in paths):
+        elif files.is_shared or any(files.is_anothers(each, launcher.begun_at) for each in paths):
             if paths and is_first_process and trusts_recent:
                 log.warning(KEPT, files.twin(files.scope.working_folder))
             return
@@ -138,11 +163,25 @@ class Muting:
     def _end(self, launcher: Joined) -> None:
         """A replay of a finished training has the true weights after its last batch."""
         files = self._files
-        has_files = files and files.is_muted and (files.has_written or self.stage is not Stage.PREPARING)
-        if files and has_files and os.getpid() == self._pid and launcher.outcome is Outcome.FINISHED:
+        if not (files and files.is_muted and os.getpid() == self._pid):
+            return
+        has_files = (files.has_written or self.stage is not Stage.PREPARING) and not self._is_overtaken
+        if has_files:
             open_files.flush()
-            with file_calls.undiverted():
+        with file_calls.undiverted():
+            files.mark_own()
+            if has_files and launcher.outcome is Outcome.FINISHED:
                 self._place(files, launcher, replaces=True, trusts_recent=True)
+
+    def _explain_error(self, launcher: Joined) -> None:
+        error = getattr(sys, "last_value", None)
+        if error is None or os.getpid() != self._pid:
+            return
+        if self._has_held_post:
+            Path(launcher.folder, NEEDS_ANSWERS).touch()
+            log.warning(SENDS_POSTS)
+        elif self.is_added and (isinstance(error, OSError) or "No such file" in str(error)):
+            log.warning(NOT_FOUND)
 
 
 def _private_files(launcher: Joined) -> PrivateFiles:
@@ -154,8 +193,9 @@ def _private_files(launcher: Joined) -> PrivateFiles:
     return PrivateFiles(launcher.private, Scope([folder, *ours]), is_shared)
 
 
-def _is_anothers(path: Path, files: PrivateFiles, launcher: Joined) -> bool:
-    return path.exists() and path.stat().st_mtime >= launcher.begun_at and path not in files.made
+def _has_begun_next(launcher: Joined) -> bool:
+    """Return whether an earlier start has got beyond the training that has just ended."""
+    return Path(launcher.folder, f"training-{FINISHED[launcher.folder]}.json").exists()
 
 
 MUTING = Muting()

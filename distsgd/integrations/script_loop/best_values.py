@@ -7,6 +7,7 @@ overwrite its best checkpoint, or stop because nothing improves.
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from numbers import Real
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -17,6 +18,7 @@ from distsgd.core.variables import DICTS, HOLDERS, LIBRARIES, each_scope, member
 
 NAMES = re.compile(r"(^|_)(best|lowest|min_val|max_val|bad|stale|patience|wait$|trigger_times)|improv|early_?stop")
 STOPPER = re.compile("EarlyStop|Stopper")  # all numbers in an object of such a class count
+FILES = re.compile("path|file|ckpt|checkpoint")
 MOST_KEYS = 200  # a larger dict holds data, such as a vocabulary
 RESTORES = (
     "repeats any evaluations that it has missed, on the current model. Afterwards it restores %s. If the script keeps "
@@ -43,7 +45,9 @@ class BestValues:
     def note(self) -> None:
         """Call this just before a step begins."""
         for path, value in values_of([*self._initial]).items():
-            if _is_number(value) and (path in self._changed or value is not self._initial[path]):
+            if (_is_number(value) or _is_file(path, value)) and (
+                path in self._changed or value is not self._initial[path]
+            ):
                 self._changed[path] = value
         self._sums |= {path: _copied(each) for path, each in values_of([*self._sums]).items() if _is_number(each)}
 
@@ -55,7 +59,8 @@ class BestValues:
         """Call this when the script has caught up."""
         now = values_of([*self._sums])
         sums = {path: _like(now[path], each) for path, each in self._sums.items() if path in now}
-        set_values(self._changed | sums)
+        here = {path: each for path, each in self._changed.items() if type(each) is not str or Path(each).exists()}
+        set_values(here | sums)
 
     def notice(self) -> str:
         """Return what the user must know before the script passes through its missed evaluations."""
@@ -93,7 +98,7 @@ def _paths(scope: Mapping[str, Any], prefix: str = "", takes_all: bool = False) 
     for name, value in [*scope.items()]:
         if type(name) is not str or not name.isidentifier() or name.startswith("__"):
             continue
-        if (takes_all or NAMES.search(name.lower())) and (value is None or _is_number(value)):
+        if (takes_all or NAMES.search(name.lower())) and (value is None or _is_number(value) or _is_file(name, value)):
             yield prefix + name
         elif _holds_only_scores(name, value) and not takes_all:
             yield from _paths(members_of(value), f"{prefix}{name}.", takes_all=True)
@@ -113,6 +118,11 @@ def may_hold_scores(value: object) -> bool:
     if type(value) in DICTS:
         return len(members_of(value)) <= MOST_KEYS
     return str(type(value).__module__).partition(".")[0] not in {*LIBRARIES, "builtins"}
+
+
+def _is_file(name: str, value: object) -> bool:
+    """A script may delete its last best checkpoint by such a name."""
+    return type(value) is str and bool(FILES.search(name.lower()))
 
 
 def _is_number(value: object) -> bool:

@@ -282,7 +282,10 @@ class ScriptLoop:
         if self.is_behind:  # after the training, early stopping may be the script's only end
             self.position.best_values.reset()
         self.participant.note_replay()
-        MUTING.follow(self.participant.is_added, is_replay=self.jumped_to is not None and not self._is_at_last_batch)
+        is_replay = self.jumped_to is not None and not self._is_at_last_batch
+        MUTING.follow(self.participant, is_replay)
+        if not is_replay and self._lists is not None:
+            self._name_false_lists()
         self.on_batch(is_last)
 
     @property
@@ -361,11 +364,10 @@ class ScriptLoop:
         return turn
 
     def _follow_muting(self, turn: Turn, before: Phase) -> None:
-        participant = self.participant
         if turn is Turn.TRIAL or before in (Phase.FINISHED, Phase.LEFT) or not MUTING.is_possible:
             return
         is_replay = turn is not Turn.COMPUTE
-        MUTING.follow(participant.is_added, has_begun=participant.completed_steps > 0, is_replay=is_replay)
+        MUTING.follow(self.participant, is_replay)
         if is_replay:
             self._lists = self._lists or false_lists.lengths_of_lists()
         elif self._lists is not None:

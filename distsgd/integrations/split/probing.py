@@ -1,8 +1,9 @@
 """Runs the pass that all machines repeat in a checking step, with the same random numbers on each."""
 
+import gc
 import random
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import numpy as np
@@ -10,7 +11,6 @@ import torch
 from torch import Tensor
 
 from distsgd.core.quotas import Batch
-from distsgd.core.variables import members_of, variables
 from distsgd.integrations.split.data import IndexedData, StreamedData
 from distsgd.own_loop import random_states
 from distsgd.own_loop.fingerprints import fingerprint
@@ -20,7 +20,6 @@ from distsgd.own_loop.split.probes import Probe, projecting
 from distsgd.own_loop.split.split import Split
 
 GENERATORS = torch.Generator, random.Random, np.random.Generator, np.random.RandomState
-MOST_MEMBERS = 200  # of an object that is searched for them
 
 
 class Probing:
@@ -32,6 +31,7 @@ class Probing:
         self.loss: Tensor | None = None  # the script's own, before a framework has divided or scaled it
         self._device = split.parameters[0].device
         self._is_noisy = split.is_in_doubt and self._marks_of(samples) != self._marks_of(samples)
+        self._generators = _own_generators() if split.is_in_doubt else []
         self._global_states: object = None
         self._own_states: object = None
         self._prepare_reading()
@@ -49,7 +49,7 @@ class Probing:
         """Call this once the batch is read."""
         self.split.draw_alike()
         self._global_states = random_states.comparable(self._device)
-        self._own_states = [*_own_states()]
+        self._own_states = [*map(_state_of, self._generators)]
 
     def backward(self, backward: Callable[[float], object], loss: Tensor, weight: float | None) -> None:
         """`backward` gets the factor for the loss. Without a `weight`, this pass trains nothing."""
@@ -58,7 +58,7 @@ class Probing:
         is_coarse = self._device.type != "cpu" or any(each.itemsize < 4 for each in parameters) or is_narrow(own)
         with projecting(own, parameters, discards=weight is None) as gradient:
             backward(float(not self.split.is_sharded) if weight is None else weight)
-        is_noisy = self._is_noisy or self._own_states != [*_own_states()]
+        is_noisy = self._is_noisy or self._own_states != [*map(_state_of, self._generators)]
         self.split.dealer.probe = Probe(float(own.detach()), is_coarse, is_noisy, self._setup(), gradient)
 
     def _setup(self) -> int:
@@ -70,13 +70,11 @@ class Probing:
         return zlib.crc32(repr([has_drawn and kind, has_workers, self.split.terms.own.processes]).encode())
 
 
-def _own_states() -> Iterator[Any]:
-    """Yield the states of the script's own generators, which we cannot make equal on all machines."""
-    for value in variables().values():
-        members = members_of(value)
-        for each in (value, *(members.values() if len(members) <= MOST_MEMBERS else ())):
-            if type(each) in GENERATORS:
-                yield _state_of(each)
+def _own_generators() -> list[Any]:
+    """Return those that are not global, and which we therefore cannot make equal on all machines."""
+    known = torch.default_generator, vars(random)["_inst"], np.random.rand.__self__  # type: ignore[attr-defined]
+    found = {id(each): each for each in gc.get_referents(*gc.get_objects()) if type(each) in GENERATORS}
+    return [each for key, each in found.items() if key not in map(id, known)]
 
 
 def _state_of(generator: Any) -> Any:

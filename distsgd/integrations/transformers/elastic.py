@@ -146,7 +146,7 @@ class ElasticTrainer(TrainerCallback):
         before = state.global_step
         while (turn := self.participant.begin_step()) is Turn.TRIAL and self._split:
             self._split.time_passes()
-        MUTING.follow(self.participant.is_added, has_begun=self.participant.completed_steps > 0)
+        MUTING.follow(self.participant)
         follow_muting(self.trainer, has_begun)
         if turn is Turn.END:
             state.global_step = state.max_steps

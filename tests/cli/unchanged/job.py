@@ -37,6 +37,7 @@ class Net(nn.Module):
     def __init__(self):
         super().__init__()
         self.layers = nn.Sequential(nn.Linear(4, 16), nn.Dropout(OPTIONS.get("dropout", 0)), nn.Linear(16, 2))
+        self.layers[0].noise = torch.Generator().manual_seed(OPTIONS.get("noise_seed", 0))
         self.layers[0].weight.register_hook(lambda _: reach("backward"))
 
     def forward(self, x, labels):
@@ -45,6 +46,8 @@ class Net(nn.Module):
             with Path(OPTIONS.get("passes", "batches")).open("a") as file:
                 print(labels.tolist(), file=file)
             time.sleep(0.1 * Path("../slow").exists() + OPTIONS.get("sample_s", 0) * len(x))
+        if OPTIONS.get("own_noise"):
+            x = x + torch.randn(x.shape, generator=self.layers[0].noise)
         with torch.autocast("cpu", enabled=OPTIONS.get("bf16", False)):
             logits = self.layers(x)
         return {
