@@ -29,7 +29,7 @@ LONG = {  # a slow test belongs to the first group with a pattern for its file
     "runner": "core/* runner/*",
     "released": "released/*",
 }
-LONGEST = "test_split_adapters.py"  # one process runs a whole file, so this one begins first
+LONGEST = "test_whole_job.py", "test_split_adapters.py"  # one process runs a whole file, so these begin first
 GROUPS = ["quick", "samples", "installed", "slurm", *LONG]
 MAY_SKIP = {  # a pattern for the reason that the test gives, and why CI cannot run it
     "CUDA device": "CI has no GPU",
@@ -78,7 +78,7 @@ def pytest_collection_modifyitems(config, items):
     if config.option.group:
         config.hook.pytest_deselected(items=[item for item in items if groups[item] not in config.option.group])
         items[:] = [item for item in items if groups[item] in config.option.group]
-    items.sort(key=lambda item: item.path.name != LONGEST)
+    items.sort(key=lambda item: item.path.name not in LONGEST)
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

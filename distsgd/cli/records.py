@@ -15,7 +15,7 @@ from distsgd.core.joined import GROW, Outcome
 from distsgd.core.meeting.store import get_json
 
 LOOK_S = 30.0  # between two looks at the others. The closing summary needs their records even if the place is gone
-STILL_S = 5.0  # it looks so much more often while an added machine takes no step
+STILL_S = 5.0  # between two looks, while an added machine takes no step
 ENDING_S = 3.0  # the longest wait for their last records
 
 
@@ -131,9 +131,8 @@ class Records:
             self._has_stepped = True
         members = {int(rank): name for rank, name in report.get("members", {}).items()}
         new = {rank: name for rank, name in members.items() if rank != self.seat.rank and name not in self._compared}
-        stands_still = env.unix_time() - report.get("stepped_at", math.inf) > STILL_S and not report.get(
-            "owns_job", True
-        )
+        is_added = report.get("owns_job") is False
+        stands_still = is_added and env.unix_time() - report.get("stepped_at", math.inf) > STILL_S
         if new or env.now() > self._look_at_s - stands_still * (LOOK_S - STILL_S):
             self._read_others()
         if members and self._met_in != report["training"]:

@@ -26,8 +26,7 @@ members, totals, program, final       for `cli/screen.py`
 split                                 with a split batch: this machine's `quota` of a step and its `samples` so far, and
                                       the training's `saved_s`, its `left_out` samples, whether it `is_exact`, the
                                       `reasons` if not, and the script's values that are `partial`
-stood_in, hanging                     the spans of steps in which this added machine has owned the job, and whether it
-                                      `owns_job` now; the ranks that the owner has left out because they stood still
+owns_job, hanging                     with a split batch; and the ranks that it has left out because they stood still
 idle                                  why this machine gets no work, or null
 pid, parent, first_training, script   the process
 """

@@ -54,6 +54,16 @@ def test_the_members_are_checked_again_after_growing_pauses():
     assert checked == [3, 53, 553, 1053]
 
 
+@pytest.mark.parametrize(("wrong_from", "was_too_late"), [(0, False), (10, True)])
+def test_a_machine_that_goes_wrong_later_has_already_done_harm(wrong_from, was_too_late):
+    checks = Checks()
+    for step in range(100):
+        checks.follow([1], new=[1] * (step == 0), step=step)
+        if checks.judge({0: Probe(1.0), 1: Probe(1.0 + (step >= wrong_from))}):
+            break
+    assert (step, checks.was_too_late) == (51 if was_too_late else 1, was_too_late)
+
+
 @pytest.mark.parametrize(("factor", "warnings"), [(1, 0), (2, 1)])
 def test_a_continued_training_is_compared_with_its_past(factor, warnings):
     said = []

@@ -59,6 +59,8 @@ def test_a_machine_is_useless_if_the_step_is_as_short_without_it():
     assert [*useless(with_times(1, 1, 1), Step(4, 4))] == [2]
     assert not useless(with_times(1, 1, 1), Step(4, 4, turns=8))
     assert useless(with_times(30, 1), Step(64, 4, grain=1)) == {0: "it is 30 times slower than machine 1"}
+    assert not useless(with_times(30, 1), Step(64, 4, grain=1), owner=0)
+    assert [*useless(with_times(1.2, 1), Step(1, 4), owner=0)] == [1]
     assert not useless(with_times(*[1] * 64), Step(64, 4))
 
 

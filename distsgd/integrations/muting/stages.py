@@ -1,7 +1,6 @@
-"""Decides when a script is muted, and what becomes of its private files.
+"""Decides when a script is muted.
 
 The script of an added machine is muted from its start, and any script while it replays steps.
-Once a machine owns the job or has the final model, its true files move into place, unless another writes there.
 """
 
 import atexit
@@ -17,7 +16,7 @@ from typing import TYPE_CHECKING
 from distsgd.core.files import read_json
 from distsgd.core.joined import Joined, Outcome, joined, splits
 from distsgd.core.script_process import FINISHED
-from distsgd.integrations.muting import file_calls, open_files
+from distsgd.integrations.muting import file_calls, open_files, placing
 from distsgd.integrations.muting.private_files import PrivateFiles
 from distsgd.integrations.muting.scope import Scope
 from distsgd.integrations.muting.trackers import Trackers
@@ -27,15 +26,12 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("distsgd")
 CHANGING = "PUT", "PATCH", "DELETE"
-KEPT = "distsgd: this machine leaves its script's files in %s, because another machine writes into their folder"
-REPLAYED = "distsgd: a replay has written these files with later weights, so they stay in %s: %s"
 SENDS_POSTS = (
     "distsgd: the script has failed right after a POST that was held back, so it may need the answer. "
     "From its next start on, this machine SENDS ITS POST REQUESTS, also in a replay"
 )
 NOT_FOUND = "distsgd: if the script misses a file that it has written itself, pass --own-files on this added machine"
 NEEDS_ANSWERS = "needs-answers"  # in the launcher's folder
-SHOWN = 5  # files
 
 
 class Stage(Enum):
@@ -125,7 +121,7 @@ class Muting:
             files.mark_own()
             with open_files.following(files):
                 if stage is Stage.FREE:
-                    self._place(files, launcher, replaces=is_new)
+                    self._place(files, launcher, is_new=is_new)
                     files.unmute()
                 files.is_muted = stage is not Stage.FREE
                 files.may_add = stage is Stage.PREPARING and not files.is_shared
@@ -137,31 +133,18 @@ class Muting:
         if stage is Stage.FREE:
             self.trackers.begin()
 
-    def _place(self, files: PrivateFiles, launcher: Joined, replaces: bool, trusts_recent: bool = False) -> None:
-        """The owner's earlier files stay, unless its script `replaces` them on purpose."""
-        paths = [*files.files()]
-        true = [each for each in paths if files.is_true(each) or (trusts_recent and self._is_last(files, each))]
-        is_own = launcher.rank == 0 or launcher.own_files
-        is_first_process = os.environ.get("LOCAL_RANK", "0") == "0"
-        if is_own or (replaces and not trusts_recent):
-            is_wanted = files.is_recent if self.stage is Stage.REPLAYING else bool
-            placed = [each for each in true if not each.exists() or (replaces and is_wanted(each))]
-        elif files.is_shared or any(files.is_anothers(each, launcher.begun_at) for each in paths):
-            if paths and is_first_process and trusts_recent:
-                log.warning(KEPT, files.twin(files.scope.working_folder))
-            return
+    def _place(self, files: PrivateFiles, launcher: Joined, is_new: bool = False, is_end: bool = False) -> None:
+        """A replay of a finished training has the true weights after its last batch."""
+        is_last = files.is_recent if self.stage is Stage.REPLAYING else lambda _: False
+        true = [each for each in files.files() if files.is_true(each) or (is_end and is_last(each))]
+        if is_new:
+            placing.as_first(files, true, may_replace=lambda _: True)
+        elif launcher.rank == 0 or launcher.own_files:
+            placing.as_first(files, true, lambda each: is_end and (self.stage is Stage.PREPARING or is_last(each)))
         else:
-            placed = true
-        for each in placed:
-            files.place(each)
-        if (false := [each.name for each in paths if each not in true and not each.exists()]) and is_first_process:
-            log.warning(REPLAYED, files.root, ", ".join(sorted(false)[:SHOWN]) + ", and more" * (len(false) > SHOWN))
-
-    def _is_last(self, files: PrivateFiles, path: Path) -> bool:
-        return self.stage is Stage.REPLAYING and files.is_recent(path)
+            placing.as_added(files, true, launcher.begun_at)
 
     def _end(self, launcher: Joined) -> None:
-        """A replay of a finished training has the true weights after its last batch."""
         files = self._files
         if not (files and files.is_muted and os.getpid() == self._pid):
             return
@@ -171,13 +154,13 @@ class Muting:
         with file_calls.undiverted():
             files.mark_own()
             if has_files and launcher.outcome is Outcome.FINISHED:
-                self._place(files, launcher, replaces=True, trusts_recent=True)
+                self._place(files, launcher, is_end=True)
 
     def _explain_error(self, launcher: Joined) -> None:
         error = getattr(sys, "last_value", None)
-        if error is None or os.getpid() != self._pid:
+        if os.getpid() != self._pid:
             return
-        if self._has_held_post:
+        if self._has_held_post and launcher.outcome in (Outcome.WAITING, Outcome.TRAINING):
             Path(launcher.folder, NEEDS_ANSWERS).touch()
             log.warning(SENDS_POSTS)
         elif self.is_added and (isinstance(error, OSError) or "No such file" in str(error)):
@@ -186,11 +169,11 @@ class Muting:
 
 def _private_files(launcher: Joined) -> PrivateFiles:
     folder = Path(launcher.folder).resolve()
-    ours = [folder.parent.parent, *([] if "://" in launcher.place else [Path(launcher.place)])]
+    ours = [folder.parent, *([] if "://" in launcher.place else [Path(launcher.place)])]
     records = [read_json(each) or {} for each in folder.parent.glob("*/record.json") if each.parent != folder]
     working_folder = launcher.working_folder
     is_shared = launcher.rank > 0 and any(each.get("working_folder") == working_folder for each in records)
-    return PrivateFiles(launcher.private, Scope([folder, *ours]), is_shared)
+    return PrivateFiles(launcher.private, Scope(ours), is_shared)
 
 
 def _has_begun_next(launcher: Joined) -> bool:

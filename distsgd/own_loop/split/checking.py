@@ -32,9 +32,13 @@ class Checks:
     is_running: bool = False  # the last deal was that of a checking step
     due_at: int = 0  # the step
     pause: int = FIRST_PAUSE
+    trusted: list[int] = field(default_factory=list)  # the ranks whose gradients have counted since they joined
+    was_too_late: bool = False  # one of those was refused
 
     def follow(self, added: Collection[int], new: Collection[int], step: int) -> None:
         """Note the members beside the first. Those that are `new` are in doubt, and from time to time all are."""
+        passed = {rank for rank in added if rank in self.trusted or str(rank) not in self.doubts}
+        self.trusted = sorted(passed - {*new})
         if added and not new and step >= self.due_at:
             new = added
             self.pause = min(10 * self.pause, LONGEST_PAUSE)
@@ -56,6 +60,7 @@ class Checks:
                 reasons[int(key)] = _describe(probe, first)
             elif len(attempts) >= MOST_ATTEMPTS:
                 del self.doubts[key]
+        self.was_too_late |= not reasons.keys().isdisjoint(self.trusted)
         return reasons
 
 

@@ -12,12 +12,11 @@ from distsgd.core.survival import methods_in
 from distsgd.own_loop.auto.chooser import Chooser
 from distsgd.own_loop.split import choice, messages
 from distsgd.own_loop.split.batch_norm import LEAST_SAMPLES, BatchNorms
+from distsgd.own_loop.split.checker import DRIFTED, Checker, checking_deal
 from distsgd.own_loop.split.checking import Checks
 from distsgd.own_loop.split.debts import Debts
-from distsgd.own_loop.split.drift import Drift
 from distsgd.own_loop.split.exactness import Inexact
 from distsgd.own_loop.split.polling import poll
-from distsgd.own_loop.split.probes import Probe
 from distsgd.own_loop.split.settings import Settings
 from distsgd.own_loop.split.speed import Speed
 from distsgd.own_loop.split.terms import Cutting, Loss, Terms
@@ -29,11 +28,6 @@ USUAL_TURNS = 8  # of the local steps that "auto" would choose
 LONE_STEPS = 32  # between two deals of a machine that is alone
 PLAIN_WHEN_ALONE = choice.LOCAL, "local_sgd"
 DRIFT = 1.5  # "auto" chooses again once a step's computing time has changed so much
-DRIFTED = "its weights have moved away from the first machine's"
-
-
-class WrongMachineError(Exception):
-    """This added machine must leave, because it would spoil the training."""
 
 
 class Report(NamedTuple):
@@ -111,8 +105,7 @@ class Dealer:
         self.batch_norms = BatchNorms(stepper.flat.model, terms.other_modules)
         terms.other_modules = ()  # the script may want to free them
         self.mark = 0
-        self.probe = Probe()  # of the last step, if that was a checking step
-        self.drift = Drift(stepper)
+        self.checker = Checker(stepper, settings.check)
         self._life: object = None
         self._announced: Deal | None = None
         self._announcer = messages.Announcer(lambda text: say(stepper, text), stepper.worker.rank)
@@ -214,6 +207,7 @@ class Dealer:
         if self.stepper.worker.rank not in reports:
             return DRIFTED
         agreed.inexact = reduce(or_, (int(each.inexact) for each in reports.values()))
+        agreed.inexact |= Inexact.OTHER_RESULT * agreed.checks.was_too_late
         agreed.has_batch_norm = any(each.has_batch_norm for each in reports.values())
         self._compare_marks([each.mark for each in reports.values() if each.mark])
         if agreed.inexact & Inexact.OTHER_LOSS and agreed.cutting.loss != Loss.JOINT and not self.settings.cut:
@@ -229,24 +223,21 @@ class Dealer:
         if self.settings.quotas and len(machines) > 1 and self.step.dealt_units == 1:
             self._announcer.name_broken_quotas()
         reasons = {} if is_repeat or self.settings.quotas else self._useless(machines, reports)
-        agreed.checks.is_running = False
         if why := reasons.get(self.stepper.worker.rank):
             return why
         self.machines = machines = [each for each in machines if each.rank not in reasons]
         if self._must_check(reports):
-            self._deal_check()
+            step = self.step._replace(grain=0) if agreed.cutting.loss == Loss.UNKNOWN else self.step
+            agreed.deal = checking_deal(machines, step, self.terms.is_free)
+            self.changes += 1
             return None
         if self.chooser and not is_repeat and any(each.whole_s for each in reports.values()):
             self._choose(self.chooser)
         step = self.step._replace(turns=self.rounds[0])
         best = Deal.best(machines, step._replace(grain=0) if agreed.cutting.loss == Loss.UNKNOWN else step)
         old = agreed.deal
-        is_valid = (
-            old
-            and all(math.isfinite(each.whole_s) for each in old.machines)
-            and not (are_new or reasons)
-            and (old.step.grain or old.step.turns == step.turns)
-        )
+        is_valid = old and not (are_new or reasons) and (old.step.grain or old.step.turns == step.turns)
+        is_valid = is_valid and old and all(math.isfinite(each.whole_s) for each in old.machines)
         is_too_fine = old and old.step.grain and not 0 < step.grain <= old.step.grain  # BatchNorm was frozen before
         if not (old and is_valid) or is_too_fine or best.seconds() < quotas.CLEAR * old.seconds(machines):
             agreed.deal = best
@@ -257,39 +248,15 @@ class Dealer:
         return None
 
     def _without_wrong(self, reports: dict[int, Report]) -> dict[int, Report]:
-        """Leave out the added machines that compute something else, or whose weights are not the first one's."""
-        stepper = self.stepper
-        checks = self.agreed.checks
-        problems = self.drift.problems() if self.settings.check else {}
-        if checks.is_running and self.agreed.deal:
-            probes = {rank: Probe.of(row) for rank, row in poll(stepper, self.probe.row).items()}
-            problems |= dict.fromkeys(reports.keys() - probes.keys(), "") | checks.judge(probes)
-        self.probe = Probe()
-        if problem := problems.get(stepper.worker.rank):
-            raise WrongMachineError(problem)
-        return {rank: each for rank, each in reports.items() if rank not in problems}
+        agreed = self.agreed
+        agreed.checks.is_running &= agreed.deal is not None
+        leaving = self.checker.who_leaves(agreed.checks, reports)
+        return {rank: each for rank, each in reports.items() if rank not in leaving}
 
     def _must_check(self, reports: dict[int, Report]) -> bool:
-        """With local steps, the machines seldom have the same weights, except when one has just joined."""
-        first, *added = self.machines
-        checks = self.agreed.checks
-        new = [each.rank for each in added if reports[each.rank].is_new]
-        checks.follow([each.rank for each in added], new, self.stepper.worker.step)
-        if not (self.settings.check and reports[first.rank].has_probes and self.drift.are_equal(checks.doubts)):
-            checks.doubts = {}
-        return bool(checks.doubts)
-
-    def _deal_check(self) -> None:
-        """The first machine takes all samples, in passes that fit on each of the others."""
-        agreed = self.agreed
-        first, *added = self.machines
-        room = min(each.batch_size for each in self.machines) if self.terms.is_free else first.batch_size
-        idle = [each._replace(whole_s=math.inf, cut_s=math.inf) for each in added]
-        step = self.step._replace(turns=1)
-        step = step._replace(grain=0) if agreed.cutting.loss == Loss.UNKNOWN else step
-        agreed.deal = Deal.best([first._replace(batch_size=room, whole_s=1.0, cut_s=1.0), *idle], step)
-        agreed.checks.is_running = True
-        self.changes += 1
+        first, *added = (each.rank for each in self.machines)
+        new = [rank for rank in added if reports[rank].is_new]
+        return self.checker.is_due(self.agreed.checks, added, new, bool(reports[first].has_probes))
 
     def _reports(self) -> dict[int, Report]:
         stepper = self.stepper
@@ -303,8 +270,8 @@ class Dealer:
         own = Report(*self.own[1:], self.speed.is_settled, is_new, spent_s, *state, has_probes)
         self._life = life
         self.spent_s = []
-        rows = poll(stepper, [*own, *self.drift.sample()])
-        self.drift.note({rank: row[len(own) :] for rank, row in rows.items()})
+        rows = poll(stepper, [*own, *self.checker.drift.sample()])
+        self.checker.drift.note({rank: row[len(own) :] for rank, row in rows.items()})
         reports = {rank: Report(*row[: len(own)]) for rank, row in rows.items()}
         if not (stepper.method.shares_gradients or math.isclose(own.lr, reports[min(reports)].lr, rel_tol=1e-5)):
             self._announcer.name_own_rate()

@@ -20,6 +20,7 @@ class Inexact(IntFlag):
     OTHER_LENGTH = 2048
     OTHER_LOSS = 4096
     SAME_SAMPLES = 8192
+    OTHER_RESULT = 16384
 
     @property
     def texts(self) -> list[str]:
@@ -42,4 +43,5 @@ TEXTS = {
     Inexact.OTHER_LENGTH: "the sampler has given an epoch another number of batches than was expected",
     Inexact.OTHER_LOSS: "one step was cut although its loss had a term that needs the whole batch",
     Inexact.SAME_SAMPLES: "the dataset has given two machines the same samples",
+    Inexact.OTHER_RESULT: "an added machine had begun to compute something else, before a check found that",
 }

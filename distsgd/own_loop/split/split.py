@@ -19,8 +19,9 @@ from distsgd.own_loop.elastic import handover
 from distsgd.own_loop.elastic.membership import ElasticLoop
 from distsgd.own_loop.elastic.ownership import FIRST
 from distsgd.own_loop.split import messages
+from distsgd.own_loop.split.checker import DRIFTED, WrongMachineError
 from distsgd.own_loop.split.checking import REMEDY
-from distsgd.own_loop.split.dealer import DRIFTED, Agreed, Dealer, WrongMachineError
+from distsgd.own_loop.split.dealer import Agreed, Dealer
 from distsgd.own_loop.split.debts import Debts
 from distsgd.own_loop.split.exactness import Inexact
 from distsgd.own_loop.split.past import Past

@@ -1,0 +1,41 @@
+"""Moves a muted script's true files into place, once its machine owns the job or has the final model."""
+
+import logging
+import os
+from collections.abc import Callable, Collection
+from pathlib import Path
+
+from distsgd.integrations.muting.private_files import PrivateFiles
+
+log = logging.getLogger("distsgd")
+KEPT = "distsgd: this machine leaves its script's files in %s, because another machine writes into their folder"
+REPLAYED = "distsgd: a replay has written these files with later weights, so they stay in %s: %s"
+SHOWN = 5  # files
+
+
+def as_first(files: PrivateFiles, true: Collection[Path], may_replace: Callable[[Path], bool]) -> None:
+    """The real files are this machine's own, from before the replay."""
+    for each in true:
+        if may_replace(each) or not each.exists():
+            files.place(each)
+    _name_false(files)
+
+
+def as_added(files: PrivateFiles, true: Collection[Path], begun_at: float) -> None:
+    """The real files are the first machine's if it has written any of them, and otherwise from an earlier run."""
+    if files.is_shared or any(files.is_anothers(each, begun_at) for each in files.files()):
+        _say(KEPT, files.twin(files.scope.working_folder))
+        return
+    for each in true:
+        files.place(each)
+    _name_false(files)
+
+
+def _name_false(files: PrivateFiles) -> None:
+    if names := sorted(each.name for each in files.files() if not (files.is_true(each) or each.exists())):
+        _say(REPLAYED, files.root, ", ".join(names[:SHOWN]) + ", and more" * (len(names) > SHOWN))
+
+
+def _say(text: str, *values: object) -> None:
+    if os.environ.get("LOCAL_RANK", "0") == "0":
+        log.warning(text, *values)
