@@ -147,6 +147,14 @@ def test_alone_a_script_that_reads_ahead_keeps_its_bits(machines):
     assert_own_result(machines, expected, machines.join(words, *SPLIT), tolerance=0)
 
 
+def test_with_fixed_quotas_a_script_that_reads_ahead_is_exact_although_it_begins_with_a_checking_step(machines):
+    words = command("pytorch", reads_ahead=True)
+    expected = alone(machines, words)
+    pair = [machines.join(words, *PAIR, "--set", "quotas=[1,1]") for _ in range(2)]
+    assert_own_result(machines, expected, *pair)
+    assert "is not exact" not in pair[0].output
+
+
 def test_ddp_with_three_processes_beside_one(machines):
     expected = alone(machines, command("pytorch", 3))
     flags = *PAIR, "--set", "quotas=[3,1]"

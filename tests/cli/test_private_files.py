@@ -150,6 +150,7 @@ def test_a_file_from_a_replay_stays_false_until_it_is_written_anew():
     [
         *((name, True) for name in ("out/best.pt", "cached_model.pt", "/data/run/log.csv", "~/runs/log.csv")),
         *((name, False) for name in ("data_cache/x.npy", "wandb/x", "x.lock", "/dev/null", "~/.netrc", "../other")),
+        ("../other/events.out.tfevents.1", True),
     ],
 )
 def test_caches_and_temporary_files_are_no_results(name, is_result):

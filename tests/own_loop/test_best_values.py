@@ -66,3 +66,18 @@ def test_a_schedule_a_vocabulary_and_a_class_are_left_alone():
     schedule.best = vocabulary["best"] = config.best = 2
     values.note()
     assert "restores nothing" in values.notice()
+
+
+def test_a_list_of_kept_checkpoints_is_restored_with_those_that_this_machine_has(tmp_path):
+    here, elsewhere = (str(tmp_path / "here"), 0.5), (str(tmp_path / "elsewhere"), 0.4)
+    (tmp_path / "here").touch()
+    checkpoint_files, losses = [], []
+    values = BestValues()
+    checkpoint_files += [here, elsewhere]
+    losses.append(1.0)
+    values.note()
+    checkpoint_files.append(("replayed", 0.9))
+    values.reset()
+    while_replaying = [*checkpoint_files]
+    values.restore()
+    assert (while_replaying, checkpoint_files, losses) == ([], [here], [1.0])

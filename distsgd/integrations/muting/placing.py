@@ -10,6 +10,10 @@ from distsgd.integrations.muting.private_files import PrivateFiles
 log = logging.getLogger("distsgd")
 KEPT = "distsgd: this machine leaves its script's files in %s, because another machine writes into their folder"
 REPLAYED = "distsgd: a replay has written these files with later weights, so they stay in %s: %s"
+NEW_FOLDER = (
+    "distsgd: if the script names a new folder at each start, its earlier results are in the earlier folder, and "
+    "THE NEW ONE IS INCOMPLETE. Give it a fixed folder"
+)
 SHOWN = 5  # files
 
 
@@ -18,7 +22,8 @@ def as_first(files: PrivateFiles, true: Collection[Path], may_replace: Callable[
     for each in true:
         if may_replace(each) or not each.exists():
             files.place(each)
-    _name_false(files)
+    if _name_false(files):
+        _say(NEW_FOLDER)
 
 
 def as_added(files: PrivateFiles, true: Collection[Path], begun_at: float) -> None:
@@ -31,9 +36,12 @@ def as_added(files: PrivateFiles, true: Collection[Path], begun_at: float) -> No
     _name_false(files)
 
 
-def _name_false(files: PrivateFiles) -> None:
-    if names := sorted(each.name for each in files.files() if not (files.is_true(each) or each.exists())):
+def _name_false(files: PrivateFiles) -> bool:
+    """Return whether there are any."""
+    missing = [each for each in files.files() if not (files.is_true(each) or each.exists())]
+    if names := sorted(os.path.relpath(each, files.scope.working_folder) for each in missing):
         _say(REPLAYED, files.root, ", ".join(names[:SHOWN]) + ", and more" * (len(names) > SHOWN))
+    return bool(names)
 
 
 def _say(text: str, *values: object) -> None:

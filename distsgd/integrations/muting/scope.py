@@ -20,7 +20,8 @@ class Scope:
         free = [*SYSTEM, tempfile.gettempdir(), sys.prefix, *filter(None, map(os.environ.get, CACHES))]
         self._rules = {Path("/"): True} | {Path(each).resolve(): False for each in free}
         self._rules |= {Path(each): True for each in paths_outside(sys.argv[1:]) if Path(each) not in self._rules}
-        self._rules |= {self.working_folder: True} | {each.resolve(): False for each in ours}
+        self._ours = {each.resolve() for each in ours}
+        self._rules |= {self.working_folder: True} | dict.fromkeys(self._ours, False)
 
     def __contains__(self, path: Path) -> bool:
         path = path.resolve()
@@ -29,4 +30,5 @@ class Scope:
         is_setting = path.is_relative_to(home := Path.home()) and str(path.relative_to(home)).startswith(".")
         folders = names[:-1] if path.suffix else names
         is_free = path.suffix == ".lock" or any("cache" in name.lower() or name == "wandb" for name in folders)
-        return self._rules[folder] and not is_free and not (is_setting and folder == Path("/"))
+        is_result = self._rules[folder] and not is_free and not (is_setting and folder == Path("/"))
+        return is_result or ("tfevents" in path.name and folder not in self._ours)  # a script may upload them later

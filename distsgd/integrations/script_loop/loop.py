@@ -374,7 +374,8 @@ class ScriptLoop:
             self._name_false_lists()
 
     def _name_false_lists(self) -> None:
-        if names := false_lists.grown_since(self._lists or {}):
+        grown = false_lists.grown_since(self._lists or {})
+        if names := [each for each in grown if each not in self.position.best_values]:
             self.participant.say(false_lists.FALSE % ", ".join(names))
         self._lists = None
 

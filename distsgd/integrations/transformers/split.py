@@ -47,7 +47,17 @@ class SplitTrainer:
         epoch, step = divmod(step, -(-passes.length // accumulation)) if passes.length else (0, step)
         passes.open(epoch, step * accumulation)
         batches = self._count_items()
-        return [batches[place % len(batches)] for place in range(count)], self._items
+        places = [place % len(batches) for place in range(count)]
+        self._add_others_flos(batches, places)
+        return [batches[place] for place in places], self._items
+
+    def _add_others_flos(self, batches: list[Any], places: list[int]) -> None:
+        """The trainer counts the batches at these places. We take the step's other samples to be as long."""
+        work = self.passes.work
+        counted = sum(len(work.batches[place]) for place in places) * self.passes.own.processes
+        if counted and (missing := sum(work.sizes) - counted):
+            flos = sum(self.trainer.floating_point_ops(batches[place]) for place in places)
+            self.trainer.current_flos += flos * missing / counted
 
     def training_step(self, model: Any) -> Tensor:
         """Return the whole step's loss for its last batch."""

@@ -68,6 +68,7 @@ class Split:
         self._process = loop.local.rank % terms.own.processes  # all processes read a stream's batch as one
         self._attempt: Attempt | None = None
         self._changes = 0  # of the deal, until the last `share`
+        self._foreseen: Deal | None = None  # for the next step, if the last `share` was in a checking step
         self._calls = 1  # of `share` in the last step
         self._before_repeat: list[Any] | None = None  # the shared objects' states
         self._savings = Savings(self.dealer)
@@ -213,8 +214,9 @@ class Split:
         self._attempt = attempt = self._attempt or Attempt(busy_s(self._worker), [*self.dealer.agreed.debts.owed])
         if not self.is_alone:
             self._random.use_own(step)
-        is_stale = was_read and self._changes != self.dealer.changes
+        is_stale = was_read and self._changes != self.dealer.changes and not self._was_foreseen(batches, step)
         self._changes = self.dealer.changes
+        self._foreseen = self.dealer.foreseen if self.dealer.agreed.checks.is_running else None
         parts, work = self._divide(batches, Debts() if is_stale else self.dealer.agreed.debts, step)
         if is_stale:
             self._owe(batches)
@@ -229,6 +231,10 @@ class Split:
         attempt.longest += max(counts.get(self._worker.rank, [0]))
         attempt.dealt += [(step, rank, part.samples) for rank in parts for own in parts[rank] for part in own]
         return work
+
+    def _was_foreseen(self, batches: Sequence[Batch], step: int) -> bool:
+        foreseen = self._foreseen
+        return foreseen is not None and foreseen.parts(batches, step) == self.deal.parts(batches, step)
 
     def draw_alike(self) -> None:
         self._random.use_common(self._worker.step)
@@ -253,6 +259,8 @@ class Split:
         dealer = self.dealer
         owed = debts.take(self._to_make_up(debts, step), may_cut=not terms.is_free) if debts.owed else []
         deal = dealer.agreed.deal or Deal((dealer.own._replace(whole_s=1.0),), dealer.step._replace(grain=0))
+        if self._foreseen and step > self._worker.step:
+            deal = self._foreseen
         parts = deal.parts([*batches, *owed], step)
         own = parts.get(self._worker.rank, [[]] * terms.own.processes)
         return parts, Work.of(own, self._process, batches, len(owed), terms)
