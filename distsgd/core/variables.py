@@ -3,6 +3,8 @@
 import ctypes
 import inspect
 import sys
+import threading
+import traceback
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -129,6 +131,11 @@ def _scopes(own: dict[str, Any]) -> Iterator[dict[str, Any]]:
     for name in HOLDERS:
         with suppress(TypeError, KeyError):
             yield own[name] if type(own[name]) is dict else vars(own[name])
+
+
+def where_script_is() -> str:
+    """Return the stack of the main thread, as in a traceback."""
+    return "".join(traceback.format_stack(sys._current_frames().get(threading.main_thread().ident or 0))).rstrip()
 
 
 def script_frames() -> Iterator[FrameType]:

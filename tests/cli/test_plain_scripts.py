@@ -150,7 +150,7 @@ def test_alone_a_script_that_reads_ahead_keeps_its_bits(machines):
 def test_with_fixed_quotas_a_script_that_reads_ahead_is_exact_although_it_begins_with_a_checking_step(machines):
     words = command("pytorch", reads_ahead=True)
     expected = alone(machines, words)
-    pair = [machines.join(words, *PAIR, "--set", "quotas=[1,1]") for _ in range(2)]
+    pair = [machines.join(words, *PAIR) for _ in range(2)]
     assert_own_result(machines, expected, *pair)
     assert "is not exact" not in pair[0].output
 

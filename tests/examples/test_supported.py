@@ -20,7 +20,8 @@ OPTIONAL += " _call_impl _found_inf_per_device"  # torch's; core/torch_names.py 
 OPTIONAL += " _get_iterator _next_data _num_yielded _reset _shutdown_workers"  # also torch's
 OPTIONAL += " _n_gpu"  # it is only set, and then restored
 OPTIONAL += " _save_distributed_checkpoint"  # only Lightning's ModelParallelStrategy has it
-PYTHONS = "_getframe _current_frames _fields _replace"
+OPTIONAL += " _initialized"  # only some of Trainer's callbacks have it
+PYTHONS = "_getframe _current_frames _fields _replace _inst"
 
 
 def test_each_private_name_of_a_framework_is_listed():

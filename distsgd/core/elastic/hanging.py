@@ -1,8 +1,5 @@
 """Tells the owner of a job which members hang. They send heartbeats, but it waits for them far longer than usual."""
 
-import sys
-import threading
-import traceback
 from collections import Counter, deque
 from collections.abc import Mapping
 from typing import Any
@@ -50,8 +47,3 @@ class Hanging:
 
     def _busy_s(self, now_s: float) -> float:
         return 0.0 if self._begun_s is None else now_s - self._begun_s - self._waited_s
-
-
-def where_script_is() -> str:
-    """Return the stack of the main thread, as in a traceback."""
-    return "".join(traceback.format_stack(sys._current_frames().get(threading.main_thread().ident or 0))).rstrip()

@@ -12,12 +12,13 @@ from distsgd.core.elastic.activity import Activity, Stage
 from distsgd.core.elastic.connections import Connections, Key, Peer
 from distsgd.core.elastic.directory import Directory
 from distsgd.core.elastic.endpoint import PORT, endpoint
-from distsgd.core.elastic.hanging import STOOD_STILL, where_script_is
+from distsgd.core.elastic.hanging import STOOD_STILL
 from distsgd.core.elastic.outage import Outage
 from distsgd.core.elastic.rendezvous import NO_VIEW, View
 from distsgd.core.elastic.settings import PeerSettings, named
 from distsgd.core.environment import env
 from distsgd.core.network.streams import reason
+from distsgd.core.variables import where_script_is
 from distsgd.errors import ConfigError
 
 OFFERS = "offers"  # in a worker's notes; see `last_step`

@@ -105,9 +105,8 @@ def _paths(scope: Mapping[str, Any], prefix: str = "", takes_all: bool = False) 
     for name, value in [*scope.items()]:
         if type(name) is not str or not name.isidentifier() or name.startswith("__"):
             continue
-        if (takes_all or NAMES.search(name.lower())) and (value is None or _is_number(value) or _is_file(name, value)):
-            yield prefix + name
-        elif _is_ranking(name, value) and not value:
+        is_single = value is None or _is_number(value) or _is_file(name, value)
+        if (is_single and (takes_all or NAMES.search(name.lower()))) or (_is_ranking(name, value) and not value):
             yield prefix + name
         elif _holds_only_scores(name, value) and not takes_all:
             yield from _paths(members_of(value), f"{prefix}{name}.", takes_all=True)

@@ -34,9 +34,14 @@ class Checks:
     pause: int = FIRST_PAUSE
     trusted: list[int] = field(default_factory=list)  # the ranks whose gradients have counted since they joined
     was_too_late: bool = False  # one of those was refused
+    spared: list[int] = field(default_factory=list)  # until the first pause has passed: those that f0c11475 has stopped
 
     def follow(self, added: Collection[int], new: Collection[int], step: int) -> None:
         """Note the members beside the first. Those that are `new` are in doubt, and from time to time all are."""
+        if self.spared:
+            new = [rank for rank in new if rank not in self.spared]
+            self.due_at = step + self.pause
+            self.spared = []
         passed = {rank for rank in added if rank in self.trusted or str(rank) not in self.doubts}
         self.trusted = sorted(passed - {*new})
         if added and not new and step >= self.due_at:

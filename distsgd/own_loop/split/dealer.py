@@ -83,7 +83,7 @@ class Agreed:
         agreed.cutting = Cutting(*state["cutting"])
         agreed.debts = Debts(**state["debts"])
         agreed.balance = Balance(*state["balance"])
-        agreed.checks = Checks(**state.get("checks", {}))
+        agreed.checks = Checks(**state["checks"]) if "checks" in state else Checks(spared=[*agreed.arrivals])
         return agreed
 
 
