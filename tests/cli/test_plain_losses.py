@@ -127,13 +127,24 @@ def test_an_end_inside_an_accumulation_is_no_failure(machines):
 
 
 def test_a_step_that_makes_up_samples_shows_their_mean_loss(machines):
-    """This script reads ahead, so its samples come late when the quotas change. Each has the loss 1."""
-    step = "loss = (1 + 0 * model(x)).mean()\nloss.backward()\noptimizer.step()\nlosses.append(loss.item())"
+    """This script reads ahead, so its samples come late when a machine fails. Each has the loss 1."""
+    step = """
+        import os
+        if len(losses) == 3 and "FAILS" in os.environ and not os.path.exists("failed"):
+            os.mkdir("failed")
+            os._exit(1)
+        loss = (1 + 0 * model(x)).mean()
+        loss.backward()
+        optimizer.step()
+        losses.append(loss.item())
+    """
     words = written(machines, step)
     file = machines.folder / "train.py"
     ahead = "for (x, y), _ in itertools.pairwise(batches()):"
     file.write_text(file.read_text().replace("for x, y in batches():", ahead))
-    first, second = (machines.join(words, *PAIR) for _ in range(2))
+    flags = *EXACT, "--machines", "3", "--set", "quotas=[1,1,1]"
+    first, second = (machines.join(words, *flags) for _ in range(2))
+    machines.join(words, *flags, FAILS="yes")
     assert machines.ends(first, second) == [0, 0], machines.outputs
     assert "some samples have missed their step" in first.output
     assert first.result[1] == pytest.approx([1] * len(first.result[1]))

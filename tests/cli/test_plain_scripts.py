@@ -147,7 +147,7 @@ def test_alone_a_script_that_reads_ahead_keeps_its_bits(machines):
     assert_own_result(machines, expected, machines.join(words, *SPLIT), tolerance=0)
 
 
-def test_with_fixed_quotas_a_script_that_reads_ahead_is_exact_although_it_begins_with_a_checking_step(machines):
+def test_a_script_that_reads_ahead_stays_exact_when_only_the_deal_changes(machines):
     words = command("pytorch", reads_ahead=True)
     expected = alone(machines, words)
     pair = [machines.join(words, *PAIR) for _ in range(2)]

@@ -17,7 +17,7 @@ from distsgd.integrations.script_loop.loop import Place
 SLACK = 0.02  # of the batches in an epoch. Samplers that sort by length vary a little
 NEXT_TRAINING = "keep one loader, or make a new optimizer with each"
 UNUSED = "does not train on the first batch of the loader that distsgd has taken for its training data"
-AHEAD = "finds that the script reads one batch ahead. So when the machines or their quotas change, a step is NOT EXACT"
+AHEAD = "finds that the script reads one batch ahead. So when the machines change, a step is NOT EXACT"
 
 
 class FromLoader:

@@ -100,7 +100,6 @@ class Dealer:
         self.spent_s: list[float] = []  # in each step since the last deal
         self.machines: list[Machine] = []  # with their latest speeds
         self.met_at = -1  # the completed steps when the members last changed
-        self.foreseen: Deal | None = None  # the one that is likely to follow a checking step
         self.changes = 0  # of the deal or the members
         self.blames_link = False  # for the last machine that got no work
         self.batch_norms = BatchNorms(stepper.flat.model, terms.other_modules)
@@ -230,7 +229,6 @@ class Dealer:
         if self._must_check(reports):
             step = self.step._replace(grain=0) if agreed.cutting.loss == Loss.UNKNOWN else self.step
             agreed.deal = checking_deal(machines, step, self.terms.is_free)
-            self.foreseen = Deal.best(machines, step._replace(turns=self.rounds[0]))
             self.changes += 1
             return None
         if self.chooser and not is_repeat and any(each.whole_s for each in reports.values()):

@@ -68,7 +68,7 @@ class Split:
         self._process = loop.local.rank % terms.own.processes  # all processes read a stream's batch as one
         self._attempt: Attempt | None = None
         self._changes = 0  # of the deal, until the last `share`
-        self._foreseen: Deal | None = None  # for the next step, if the last `share` was in a checking step
+        self._read_for: Deal | None = None  # the deal at that time, by which a script has read ahead
         self._calls = 1  # of `share` in the last step
         self._before_repeat: list[Any] | None = None  # the shared objects' states
         self._savings = Savings(self.dealer)
@@ -208,16 +208,18 @@ class Split:
     def share(self, batches: Sequence[Batch], was_read: bool = False) -> Work:
         """Return this process's work on a step's batches, or on those of one pass if the script sets their number.
 
-        If a pass `was_read` ahead for another deal, the script computes the wrong samples, so they come again.
+        If a pass `was_read` ahead for other members, the script computes the wrong samples, so they come again.
         """
         step = self._worker.step
         self._attempt = attempt = self._attempt or Attempt(busy_s(self._worker), [*self.dealer.agreed.debts.owed])
         if not self.is_alone:
             self._random.use_own(step)
-        is_stale = was_read and self._changes != self.dealer.changes and not self._was_foreseen(batches, step)
+        is_late = was_read and self._changes != self.dealer.changes
+        earlier = self._earlier_deal() if is_late else None
+        is_stale = is_late and earlier is None
         self._changes = self.dealer.changes
-        self._foreseen = self.dealer.foreseen if self.dealer.agreed.checks.is_running else None
-        parts, work = self._divide(batches, Debts() if is_stale else self.dealer.agreed.debts, step)
+        self._read_for = self.dealer.agreed.deal
+        parts, work = self._divide(batches, Debts() if is_late else self.dealer.agreed.debts, step, earlier)
         if is_stale:
             self._owe(batches)
         counts = {rank: [sum(len(part.samples) for part in own) for own in each] for rank, each in parts.items()}
@@ -232,9 +234,11 @@ class Split:
         attempt.dealt += [(step, rank, part.samples) for rank in parts for own in parts[rank] for part in own]
         return work
 
-    def _was_foreseen(self, batches: Sequence[Batch], step: int) -> bool:
-        foreseen = self._foreseen
-        return foreseen is not None and foreseen.parts(batches, step) == self.deal.parts(batches, step)
+    def _earlier_deal(self) -> Deal | None:
+        """Return the deal by which all members have read ahead, unless they have changed or read owed samples."""
+        deal = self._read_for
+        is_settled = self.dealer.met_at < self._worker.step and not self.dealer.agreed.debts.owed
+        return deal if deal and is_settled and deal.ranks == self.deal.ranks else None
 
     def draw_alike(self) -> None:
         self._random.use_common(self._worker.step)
@@ -253,14 +257,15 @@ class Split:
         works = (self._divide(each, debts, number // self._calls)[1] for number, each in enumerate(later, first))
         return (batch for work in works for batch in work.batches)
 
-    def _divide(self, batches: Sequence[Batch], debts: Debts, step: int) -> tuple[dict[int, list[list[Part]]], Work]:
+    def _divide(
+        self, batches: Sequence[Batch], debts: Debts, step: int, deal: Deal | None = None
+    ) -> tuple[dict[int, list[list[Part]]], Work]:
         """A loader may read ahead before the first deal."""
         terms = self.terms
         dealer = self.dealer
         owed = debts.take(self._to_make_up(debts, step), may_cut=not terms.is_free) if debts.owed else []
-        deal = dealer.agreed.deal or Deal((dealer.own._replace(whole_s=1.0),), dealer.step._replace(grain=0))
-        if self._foreseen and step > self._worker.step:
-            deal = self._foreseen
+        deal = deal or dealer.agreed.deal
+        deal = deal or Deal((dealer.own._replace(whole_s=1.0),), dealer.step._replace(grain=0))
         parts = deal.parts([*batches, *owed], step)
         own = parts.get(self._worker.rank, [[]] * terms.own.processes)
         return parts, Work.of(own, self._process, batches, len(owed), terms)
