@@ -2,6 +2,7 @@
 
 import logging
 import os
+import time
 from collections.abc import Callable, Collection
 from pathlib import Path
 
@@ -15,6 +16,7 @@ NEW_FOLDER = (
     "THE NEW ONE IS INCOMPLETE. Give it a fixed folder"
 )
 SHOWN = 5  # files
+BEGUN_AT = time.time()  # this start of the script
 
 
 def as_first(files: PrivateFiles, true: Collection[Path], may_replace: Callable[[Path], bool]) -> None:
@@ -22,7 +24,7 @@ def as_first(files: PrivateFiles, true: Collection[Path], may_replace: Callable[
     for each in true:
         if may_replace(each) or not each.exists():
             files.place(each)
-    if _name_false(files):
+    if any(map(_is_new, {each.parent for each in _name_false(files)})):
         _say(NEW_FOLDER)
 
 
@@ -36,12 +38,17 @@ def as_added(files: PrivateFiles, true: Collection[Path], begun_at: float) -> No
     _name_false(files)
 
 
-def _name_false(files: PrivateFiles) -> bool:
-    """Return whether there are any."""
+def _name_false(files: PrivateFiles) -> list[Path]:
     missing = [each for each in files.files() if not (files.is_true(each) or each.exists())]
     if names := sorted(os.path.relpath(each, files.scope.working_folder) for each in missing):
         _say(REPLAYED, files.root, ", ".join(names[:SHOWN]) + ", and more" * (len(names) > SHOWN))
-    return bool(names)
+    return missing
+
+
+def _is_new(folder: Path) -> bool:
+    """Return whether this folder, or the nearest that exists, holds nothing from an earlier start."""
+    nearest = next(each for each in (folder, *folder.parents) if each.is_dir())
+    return all(each.lstat().st_mtime >= BEGUN_AT for each in nearest.iterdir())
 
 
 def _say(text: str, *values: object) -> None:
