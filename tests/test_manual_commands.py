@@ -9,6 +9,7 @@ import shlex
 import shutil
 import subprocess
 
+import command_reference
 import pytest
 import typer
 from test_manual import PAGES, ROOT, blocks
@@ -16,6 +17,8 @@ from timing.simulating import summary_of
 from typer.testing import CliRunner
 
 from distsgd.cli.main import parser
+from distsgd.own_loop.participant.building import FLAGS
+from distsgd.own_loop.split.settings import Settings
 from distsgd.runner import experiments, main
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.studies import catalogue
@@ -74,6 +77,25 @@ def test_experiments_knows_every_command_and_flag(line):
 @pytest.mark.parametrize("line", typed("distsgd"))
 def test_distsgd_knows_every_command_and_flag(line):
     assert parser().parse_args(shlex.split(line.partition(" -- ")[0])).name == line.split()[0]
+
+
+def test_the_reference_has_the_parsers_commands_and_flags():
+    """Run `python scripts/command_reference.py --write`. Typer's versions word the same help differently."""
+
+    def flags(text):
+        return re.findall(r"^### .*|(?<=^\| `)-[\w-]+", text, re.MULTILINE)
+
+    written = command_reference.PAGE.read_text().partition(command_reference.MARK)[2]
+    assert flags(written) == flags(command_reference.reference())
+    assert all(section in written for section in command_reference.of_distsgd())
+
+
+def test_the_reference_has_every_key_of_set_and_every_variable():
+    page = command_reference.PAGE.read_text()
+    source = "".join(each.read_text() for folder in ("distsgd", "runner") for each in (ROOT / folder).rglob("*.py"))
+    internal = {f"DISTSGD_{name}" for name in ("AGAIN", "INSIDE_RUN", "JOINED", "UNNEEDED", "WORKER_STORE")}
+    assert {*re.findall(r"DISTSGD_[A-Z_]+", page)} == {*re.findall(r"DISTSGD_[A-Z_]+", source)} - internal
+    assert [key for key in (*FLAGS, *Settings._fields) if f"`{key}`" not in page] == []
 
 
 def test_every_script_that_a_page_names_exists():

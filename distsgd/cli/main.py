@@ -76,9 +76,9 @@ def parser() -> argparse.ArgumentParser:
         _add_training_flags(each)
     for each in (status, stop, fetch):
         each.add_argument("place", metavar="PLACE", nargs="?", help=f"{PLACE} (default: that of the last start here)")
-        each.add_argument("--folder", type=Path, default=Path(".distsgd"), help="that of start or join")
+        each.add_argument("--folder", type=Path, default=Path(".distsgd"), help="the --folder of start or join")
     status.add_argument("--watch", action="store_true", help="show it again every few seconds, until Ctrl-C")
-    status.add_argument("--format", choices=["table", "json"], default="table")
+    status.add_argument("--format", choices=["table", "json"], default="table", help="of the output (default: table)")
     stop.add_argument("--machine", type=int, metavar="RANK", help="retire only this machine; the others go on")
     fetch.add_argument("--output", "-o", default="model.pt", help=f"{OUTPUT} (default: model.pt)")
     serve.add_argument("address", nargs="?", default="29500", help="PORT, or HOST:PORT to listen on one address only")
@@ -91,8 +91,10 @@ def _add_training_flags(each: argparse.ArgumentParser) -> None:
     each.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="such as period=16; repeatable")
     each.add_argument("--own-data", action="store_true", help="each machine has other data, and uses all of it")
     each.add_argument("--own-files", action="store_true", help="an added machine also writes files and uploads")
-    each.add_argument("--restarts", type=int, default=5, metavar="N", help="without progress (default: 5)")
-    each.add_argument("--save-every", type=float, default=600, metavar="S", help="seconds, at most (default: 600)")
+    restarts = "restart a crashed command so often without progress (default: 5)"
+    each.add_argument("--restarts", type=int, default=5, metavar="N", help=restarts)
+    pause = "the most seconds between two checkpoints (default: 600)"
+    each.add_argument("--save-every", type=float, default=600, metavar="S", help=pause)
     each.add_argument("--folder", type=Path, default=Path(".distsgd"), help="for checkpoints (default: .distsgd)")
 
 

@@ -1,0 +1,70 @@
+"""Lists the flags of `distsgd` and `experiments`, as their parsers describe them.
+
+python scripts/command_reference.py            prints the list
+python scripts/command_reference.py --write    puts it into docs/commands.md
+"""
+
+import argparse
+import re
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Any
+
+import typer
+
+from distsgd.cli.main import parser
+from distsgd.runner import experiments
+
+PAGE = Path(__file__).parents[1] / "docs/commands.md"
+MARK = "<!-- scripts/command_reference.py writes the rest of this page -->\n"
+Row = tuple[str, str]  # how it is typed, and what it means
+
+
+def reference() -> str:
+    return "\n## `distsgd`\n" + "".join(of_distsgd()) + "\n## `experiments`\n" + "".join(of_experiments())
+
+
+def of_distsgd() -> Iterator[str]:
+    [commands] = (each for each in parser()._actions if isinstance(each, argparse._SubParsersAction))
+    for name, command in commands.choices.items():
+        rows = (_row_of_action(each) for each in command._actions if each.dest != "help")
+        yield _section(f"distsgd {name}", command.description, rows)
+
+
+def of_experiments() -> Iterator[str]:
+    app: Any = typer.main.get_command(experiments.app)
+    for name, command in app.commands.items():
+        rows = filter(None, (each.get_help_record(typer.Context(command)) for each in command.params))
+        yield _section(f"experiments {name}", command.help.partition("\n\n")[0], rows)
+
+
+def _row_of_action(action: argparse.Action) -> Row:
+    value = "|".join(action.choices or ()) or str(action.metavar or action.dest.upper())
+    return f"{', '.join(action.option_strings)} {value * (action.nargs != 0)}", action.help or ""
+
+
+def _section(command: str, description: str, rows: Iterable[Row]) -> str:
+    lines = "".join(f"| `{_as_code(name)}` | {_as_text(meaning).rstrip('.')} |\n" for name, meaning in rows)
+    return f"\n### `{command}`\n\n{_as_text(description)}\n\n| argument | meaning |\n|---|---|\n{lines}"
+
+
+def _as_code(name: str) -> str:
+    return name.strip().replace("|", "\\|")
+
+
+def _as_text(text: str) -> str:
+    text = re.sub(r"\[default: \(?(.*?)\)?\]$", r"Default: \1", " ".join(text.split()))
+    return re.sub(r"([|*<$])", r"\\\1", text)
+
+
+def main() -> None:
+    reader = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    reader.add_argument("--write", action="store_true")
+    if reader.parse_args().write:
+        PAGE.write_text(PAGE.read_text().partition(MARK)[0] + MARK + reference())
+    else:
+        print(reference())
+
+
+if __name__ == "__main__":
+    main()
