@@ -4,6 +4,7 @@ import pytest
 import torch
 
 from distsgd.integrations.script_loop.best_values import BestValues
+from distsgd.integrations.script_loop.kept_lists import KeptLists
 
 SCRIPT = """
 import collections, types
@@ -68,16 +69,34 @@ def test_a_schedule_a_vocabulary_and_a_class_are_left_alone():
     assert "restores nothing" in values.notice()
 
 
-def test_a_list_of_kept_checkpoints_is_restored_with_those_that_this_machine_has(tmp_path):
-    here, elsewhere = (str(tmp_path / "here"), 0.5), (str(tmp_path / "elsewhere"), 0.4)
-    (tmp_path / "here").touch()
-    checkpoint_files, losses = [], []
+def test_a_best_name_is_restored_unless_this_machine_lacks_its_file(tmp_path):
+    (file := tmp_path / "best.pt").touch()
+    best_path = best_file = None
     values = BestValues()
-    checkpoint_files += [here, elsewhere]
-    losses.append(1.0)
+    best_path, best_file = str(file), "in another folder " * 20
     values.note()
-    checkpoint_files.append(("replayed", 0.9))
-    values.reset()
-    while_replaying = [*checkpoint_files]
-    values.restore()
-    assert (while_replaying, checkpoint_files, losses) == ([], [here], [1.0])
+    state = values.state_dict()
+    best_path = best_file = None
+    file.unlink()
+    later = BestValues()
+    later.load_state_dict(state)
+    later.restore()
+    assert (best_path, best_file) == (None, "in another folder " * 20)
+
+
+@pytest.mark.parametrize("has_file", [True, False])
+def test_a_list_of_kept_checkpoints_is_restored_in_place_if_this_machine_has_its_files(tmp_path, has_file):
+    (file := tmp_path / "first.pt").touch()
+    true = [(str(file), 0.5), ("in another folder", 0.4)]
+    callers = checkpoint_files = []
+    best_curve = []
+    lists = KeptLists({"checkpoint_files": 0, "best_curve": 0})
+    for _ in range(2):
+        checkpoint_files[:] = true
+        best_curve += [1.0] * 150
+        lists.note()
+    checkpoint_files[:] = [("replayed", 0.9)]
+    if not has_file:
+        file.unlink()
+    assert lists.restore() == ["checkpoint_files"] * has_file
+    assert (callers, len(best_curve)) == (true if has_file else [("replayed", 0.9)], 300)

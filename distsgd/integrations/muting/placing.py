@@ -21,16 +21,19 @@ BEGUN_AT = time.time()  # this start of the script
 
 def as_first(files: PrivateFiles, true: Collection[Path], may_replace: Callable[[Path], bool]) -> None:
     """The real files are this machine's own, from before the replay."""
+    has_new_folder = any(map(_is_new, {each.parent for each in files.files() if not files.is_true(each)}))
     for each in true:
         if may_replace(each) or not each.exists():
             files.place(each)
-    if any(map(_is_new, {each.parent for each in _name_false(files)})):
+    if _name_false(files) and has_new_folder:
         _say(NEW_FOLDER)
 
 
-def as_added(files: PrivateFiles, true: Collection[Path], begun_at: float) -> None:
-    """The real files are the first machine's if it has written any of them, and otherwise from an earlier run."""
-    if files.is_shared or any(files.is_anothers(each, begun_at) for each in files.files()):
+def as_added(files: PrivateFiles, true: Collection[Path], since: float) -> None:
+    """Real files that are newer than `since` are another machine's. Older ones are its own, or from an earlier run."""
+    if not any(files.files()):
+        return
+    if files.is_shared or any(files.is_anothers(each, since) for each in files.files()):
         _say(KEPT, files.twin(files.scope.working_folder))
         return
     for each in true:
@@ -38,11 +41,12 @@ def as_added(files: PrivateFiles, true: Collection[Path], begun_at: float) -> No
     _name_false(files)
 
 
-def _name_false(files: PrivateFiles) -> list[Path]:
+def _name_false(files: PrivateFiles) -> bool:
+    """Return whether there are any."""
     missing = [each for each in files.files() if not (files.is_true(each) or each.exists())]
     if names := sorted(os.path.relpath(each, files.scope.working_folder) for each in missing):
         _say(REPLAYED, files.root, ", ".join(names[:SHOWN]) + ", and more" * (len(names) > SHOWN))
-    return missing
+    return bool(names)
 
 
 def _is_new(folder: Path) -> bool:

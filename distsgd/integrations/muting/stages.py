@@ -8,6 +8,7 @@ import logging
 import os
 import sys
 import threading
+import time
 from collections.abc import Callable
 from enum import Enum, auto
 from pathlib import Path
@@ -54,6 +55,7 @@ class Muting:
         self._launcher: Joined | None = None  # unless nothing is ever muted
         self._files: PrivateFiles | None = None
         self._pid = 0
+        self._free_until = 0.0  # when this machine has handed the job back
         self._is_overtaken = False  # it has only taken a final model, and has had that training's results before
         self._needs_answers = False  # to its POST requests
         self._has_held_post = False  # since its last batch
@@ -116,6 +118,8 @@ class Muting:
         assert launcher is not None
         if stage is not Stage.PREPARING:
             open_files.flush()
+        if self.stage is Stage.FREE and self._files:
+            self._free_until = time.time()
         with file_calls.undiverted():
             files = self._files = self._files or _private_files(launcher)
             files.mark_own()
@@ -142,7 +146,7 @@ class Muting:
         elif launcher.rank == 0 or launcher.own_files:
             placing.as_first(files, true, lambda each: is_end and (self.stage is Stage.PREPARING or is_last(each)))
         else:
-            placing.as_added(files, true, launcher.begun_at)
+            placing.as_added(files, true, max(launcher.begun_at, self._free_until))
 
     def _end(self, launcher: Joined) -> None:
         files = self._files

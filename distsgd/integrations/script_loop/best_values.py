@@ -4,10 +4,10 @@ Their evaluations see the current model instead of the earlier ones. The script 
 overwrite its best checkpoint, or stop because nothing improves.
 """
 
+import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from numbers import Real
-from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -19,7 +19,6 @@ from distsgd.core.variables import DICTS, HOLDERS, LIBRARIES, each_scope, member
 NAMES = re.compile(r"(^|_)(best|lowest|min_val|max_val|bad|stale|patience|wait$|trigger_times)|improv|early_?stop")
 STOPPER = re.compile("EarlyStop|Stopper")  # all numbers in an object of such a class count
 FILES = re.compile("path|file|ckpt|checkpoint")
-RANKINGS = re.compile("ckpt|checkpoint|best")  # a list of such a name says which checkpoints are kept
 MOST_KEYS = 200  # a larger dict holds data, such as a vocabulary
 RESTORES = (
     "repeats any evaluations that it has missed, on the current model. Afterwards it restores %s. If the script keeps "
@@ -33,12 +32,10 @@ class BestValues:
     def __init__(self) -> None:
         paths: list[str] = []
         each_scope(lambda scope: paths.extend(_paths(scope)))
-        self._initial = {path: [] if type(each) is list else each for path, each in values_of(paths).items()}
+        self._initial = values_of(paths)
         self._changed: dict[str, Any] = {}
         self._sums: dict[str, Any] = {}
-
-    def __contains__(self, path: str) -> bool:
-        return path in self._changed
+        self._files: dict[str, bool] = {}  # by the text of a changed value: whether it has named a file
 
     def add_sums(self, paths: Sequence[str]) -> None:
         """Restore these too, such as the running sum of an epoch's losses, and the numbers of any `AverageMeter`."""
@@ -53,21 +50,23 @@ class BestValues:
                 path in self._changed or value is not self._initial[path]
             ):
                 self._changed[path] = value
-            elif _is_ranking(path, value) and (value or path in self._changed):
-                self._changed[path] = [*value]
+        texts = [each for each in self._changed.values() if type(each) is str]
+        self._files = {each: self._files.get(each) or os.path.lexists(each) for each in texts}
         self._sums |= {path: _copied(each) for path, each in values_of([*self._sums]).items() if _is_number(each)}
 
     def reset(self) -> None:
         """Call this before each batch that trains nothing, so that the next evaluation looks like the first."""
-        set_values({path: [] if type(each) is list else each for path, each in self._initial.items() if path in self})
+        set_values({path: value for path, value in self._initial.items() if path in self._changed})
 
     def restore(self) -> None:
         """Call this when the script has caught up."""
         now = values_of([*self._sums])
         sums = {path: _like(now[path], each) for path, each in self._sums.items() if path in now}
-        here = {path: each for path, each in self._changed.items() if _is_here(each)}
-        rankings = {path: [*filter(_is_here, each)] for path, each in here.items() if type(each) is list}
-        set_values(here | rankings | sums)
+        here = {path: each for path, each in self._changed.items() if not self._is_missing(each)}
+        set_values(here | sums)
+
+    def _is_missing(self, value: object) -> bool:
+        return type(value) is str and bool(self._files.get(value)) and not os.path.lexists(value)
 
     def notice(self) -> str:
         """Return what the user must know before the script passes through its missed evaluations."""
@@ -75,11 +74,13 @@ class BestValues:
         return RESTORES % (f"only {names}" if names else "nothing, because it has seen no best score change")
 
     def state_dict(self) -> dict[str, Any]:
-        return _packed(self._changed) | ({"sums": _packed(self._sums)} if self._sums else {})
+        more = {"sums": self._sums and _packed(self._sums), "files": dict(self._files)}
+        return _packed(self._changed) | {key: each for key, each in more.items() if each}
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
         self._changed = _unpacked(state)
         self._sums = _unpacked(state["sums"]) if "sums" in state else {}
+        self._files = dict(state.get("files", {}))
 
 
 def _copied(number: Any) -> Any:
@@ -105,8 +106,7 @@ def _paths(scope: Mapping[str, Any], prefix: str = "", takes_all: bool = False) 
     for name, value in [*scope.items()]:
         if type(name) is not str or not name.isidentifier() or name.startswith("__"):
             continue
-        is_single = value is None or _is_number(value) or _is_file(name, value)
-        if (is_single and (takes_all or NAMES.search(name.lower()))) or (_is_ranking(name, value) and not value):
+        if (takes_all or NAMES.search(name.lower())) and (value is None or _is_number(value) or _is_file(name, value)):
             yield prefix + name
         elif _holds_only_scores(name, value) and not takes_all:
             yield from _paths(members_of(value), f"{prefix}{name}.", takes_all=True)
@@ -131,22 +131,6 @@ def may_hold_scores(value: object) -> bool:
 def _is_file(name: str, value: object) -> bool:
     """A script may delete its last best checkpoint by such a name."""
     return type(value) is str and bool(FILES.search(name.lower()))
-
-
-def _is_ranking(name: str, value: object) -> bool:
-    """Its entries are file names, scores, or tuples of those."""
-    if type(value) is not list or len(value) > MOST_KEYS or not RANKINGS.search(name.lower()):
-        return False
-    return all(type(each) in (str, int, float) for entry in value for each in _parts(entry))
-
-
-def _parts(entry: object) -> tuple[object, ...]:
-    return entry if type(entry) is tuple else (entry,)
-
-
-def _is_here(entry: object) -> bool:
-    """Return whether this machine has the files that it names."""
-    return all(Path(each).exists() for each in _parts(entry) if type(each) is str)
 
 
 def _is_number(value: object) -> bool:

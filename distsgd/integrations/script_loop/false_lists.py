@@ -16,7 +16,7 @@ def lengths_of_lists() -> dict[str, int]:
         for name, value in [*scope.items()]:
             members = members_of(value) if may_hold_scores(value) and not str(name).startswith("__") else {}
             for path, each in [(name, value), *((f"{name}.{key}", each) for key, each in [*members.items()])]:
-                if type(each) is list and not (each and hasattr(each[0], "shape") and each[0].shape):
+                if type(each) is list and not (each and hasattr(type(each[0]), "shape") and each[0].shape):
                     found.setdefault(path, len(each))
 
     each_scope(read)

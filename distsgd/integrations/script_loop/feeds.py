@@ -8,6 +8,8 @@ from typing import Any, Protocol
 
 from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.script_loop.best_values import BestValues
+from distsgd.integrations.script_loop.false_lists import lengths_of_lists
+from distsgd.integrations.script_loop.kept_lists import KeptLists
 from distsgd.integrations.split.passes import Passes
 from distsgd.own_loop.split.exactness import Inexact
 
@@ -20,14 +22,17 @@ class Position:
     def __init__(self) -> None:
         self.batches = 0
         self.best_values = BestValues()
+        self.kept_lists = KeptLists(lengths_of_lists())
 
     def state_dict(self) -> dict[str, Any]:
-        return {"batches": self.batches, "best_values": self.best_values.state_dict()}
+        lists = {"lists": kept} if (kept := self.kept_lists.state_dict()) else {}
+        return {"batches": self.batches, "best_values": self.best_values.state_dict()} | lists
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
         self.batches = state["batches"]
         if "best_values" in state:  # 885c5dc4 has not stored them
             self.best_values.load_state_dict(state["best_values"])
+        self.kept_lists.load_state_dict(state.get("lists", {}))
 
 
 class Feed(Protocol):

@@ -336,6 +336,7 @@ class ScriptLoop:
             self._head_start = (number_named(COUNTERS) or self.counted) - self.counted
         if before not in (Phase.BEHIND, Phase.COMPUTING):
             self.position.best_values.note()
+            self.position.kept_lists.note()
         self._turn = turn = self.participant.begin_step()
         if before is Phase.BEHIND:
             self.position.best_values.restore()
@@ -374,8 +375,9 @@ class ScriptLoop:
             self._name_false_lists()
 
     def _name_false_lists(self) -> None:
-        grown = false_lists.grown_since(self._lists or {})
-        if names := [each for each in grown if each not in self.position.best_values]:
+        restored = self.position.kept_lists.restore()
+        if names := [each for each in false_lists.grown_since(self._lists or {}) if each not in restored]:
+            self.position.kept_lists.distrust(names)
             self.participant.say(false_lists.FALSE % ", ".join(names))
         self._lists = None
 

@@ -271,7 +271,7 @@ class Passes:
 
     @property
     def _is_cut(self) -> bool:
-        return self.split.deal.step.grain > 0 and 0 < self.work.fraction < 1
+        return self.split.cuts and 0 < self.work.fraction < 1
 
     def _check_loss(self, loss: Tensor, current: Pass) -> None:
         """Under DataParallel, the loss has another form than when it was examined."""

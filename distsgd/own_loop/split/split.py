@@ -68,6 +68,7 @@ class Split:
         self._process = loop.local.rank % terms.own.processes  # all processes read a stream's batch as one
         self._attempt: Attempt | None = None
         self._changes = 0  # of the deal, until the last `share`
+        self._earlier: Deal | None = None  # by which the last `share` has divided, unless that is the present one
         self._read_for: Deal | None = None  # the deal at that time, by which a script has read ahead
         self._calls = 1  # of `share` in the last step
         self._before_repeat: list[Any] | None = None  # the shared objects' states
@@ -85,6 +86,11 @@ class Split:
     def deal(self) -> Deal:
         assert self.dealer.agreed.deal is not None
         return self.dealer.agreed.deal
+
+    @property
+    def cuts(self) -> bool:
+        """Whether the present work may have parts of batches."""
+        return (self._earlier or self.deal).step.grain > 0
 
     @property
     def is_alone(self) -> bool:
@@ -215,7 +221,7 @@ class Split:
         if not self.is_alone:
             self._random.use_own(step)
         is_late = was_read and self._changes != self.dealer.changes
-        earlier = self._earlier_deal() if is_late else None
+        self._earlier = earlier = self._earlier_deal() if is_late else None
         is_stale = is_late and earlier is None
         self._changes = self.dealer.changes
         self._read_for = self.dealer.agreed.deal
@@ -295,7 +301,7 @@ class Split:
     @property
     def needs_tokens(self) -> bool:
         is_by_tokens = self.dealer.agreed.cutting.loss == Loss.TOKEN_MEAN
-        return is_by_tokens and self._shares_gradients and self.deal.step.grain > 0
+        return is_by_tokens and self._shares_gradients and self.cuts
 
     def totals(self, counts: Sequence[float], work: Work) -> list[float]:
         """Add up counts over all processes. With local steps, this machine's stand for those of the others."""
