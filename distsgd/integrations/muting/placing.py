@@ -10,6 +10,7 @@ from distsgd.integrations.muting.private_files import PrivateFiles
 
 log = logging.getLogger("distsgd")
 KEPT = "distsgd: this machine leaves its script's files in %s, because another machine writes into their folder"
+NOT_REPLACED = "distsgd: this machine replaces no file, because some are newer than the run. Its own ones are in %s"
 REPLAYED = "distsgd: a replay has written these files with later weights, so they stay in %s: %s"
 NEW_FOLDER = (
     "distsgd: if the script names a new folder at each start, its earlier results are in the earlier folder, and "
@@ -33,11 +34,15 @@ def as_added(files: PrivateFiles, true: Collection[Path], since: float) -> None:
     """Real files that are newer than `since` are another machine's. Older ones are its own, or from an earlier run."""
     if not any(files.files()):
         return
-    if files.is_shared or any(files.is_anothers(each, since) for each in files.files()):
+    if files.is_shared or any(files.is_anothers(each, max(since, BEGUN_AT)) for each in files.files()):
         _say(KEPT, files.twin(files.scope.working_folder))
         return
+    is_unsure = any(files.is_anothers(each, since) for each in files.files())  # the user may have copied it here
     for each in true:
-        files.place(each)
+        if not (is_unsure and each.exists()):
+            files.place(each)
+    if is_unsure:
+        _say(NOT_REPLACED, files.twin(files.scope.working_folder))
     _name_false(files)
 
 
