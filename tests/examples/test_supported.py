@@ -21,6 +21,7 @@ OPTIONAL += " _get_iterator _next_data _num_yielded _reset _shutdown_workers"  #
 OPTIONAL += " _n_gpu"  # it is only set, and then restored
 OPTIONAL += " _save_distributed_checkpoint"  # only Lightning's ModelParallelStrategy has it
 OPTIONAL += " _initialized"  # only some of Trainer's callbacks have it
+OPTIONAL += " _total_loss_scalar _globalstep_last_logged"  # Trainer sets them when it begins to train
 PYTHONS = "_getframe _current_frames _fields _replace _inst"
 
 

@@ -7,6 +7,7 @@ Until one wants to stop, nothing is sent.
 
 from distsgd.core.elastic.membership import Membership
 from distsgd.core.elastic.roster import OFFERS
+from distsgd.core.environment import env
 
 
 def is_last(membership: Membership, kind: str, point: int, is_wanted: bool) -> bool:
@@ -24,3 +25,13 @@ def is_last(membership: Membership, kind: str, point: int, is_wanted: bool) -> b
         return None if None in offers else max(offers)
 
     return point >= membership.wait(latest, "the others to agree on the last step")
+
+
+def hears_offer(membership: Membership, kind: str) -> bool:
+    """Wait for a while, so as not to pass the point at which another member is about to stop."""
+    deadline_s = env.now() + membership.settings.detection_s
+
+    def answer() -> bool | None:
+        return True if kind in membership.notes.get(OFFERS, {}) else False if env.now() > deadline_s else None
+
+    return membership.wait(answer, "the first machine to stop too")

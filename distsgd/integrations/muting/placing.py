@@ -2,7 +2,6 @@
 
 import logging
 import os
-import time
 from collections.abc import Callable, Collection
 from pathlib import Path
 
@@ -17,12 +16,11 @@ NEW_FOLDER = (
     "THE NEW ONE IS INCOMPLETE. Give it a fixed folder"
 )
 SHOWN = 5  # files
-BEGUN_AT = time.time()  # this start of the script
 
 
-def as_first(files: PrivateFiles, true: Collection[Path], may_replace: Callable[[Path], bool]) -> None:
-    """The real files are this machine's own, from before the replay."""
-    has_new_folder = any(map(_is_new, {each.parent for each in files.files() if not files.is_true(each)}))
+def as_first(files: PrivateFiles, true: Collection[Path], may_replace: Callable[[Path], bool], started: float) -> None:
+    """The real files are this machine's own, from before the replay. `started` is this start of the script."""
+    has_new_folder = any(_is_new(each.parent, started) for each in files.files() if not files.is_true(each))
     for each in true:
         if may_replace(each) or not each.exists():
             files.place(each)
@@ -30,11 +28,11 @@ def as_first(files: PrivateFiles, true: Collection[Path], may_replace: Callable[
         _say(NEW_FOLDER)
 
 
-def as_added(files: PrivateFiles, true: Collection[Path], since: float) -> None:
+def as_added(files: PrivateFiles, true: Collection[Path], since: float, started: float) -> None:
     """Real files that are newer than `since` are another machine's. Older ones are its own, or from an earlier run."""
     if not any(files.files()):
         return
-    if files.is_shared or any(files.is_anothers(each, max(since, BEGUN_AT)) for each in files.files()):
+    if files.is_shared or any(files.is_anothers(each, max(since, started)) for each in files.files()):
         _say(KEPT, files.twin(files.scope.working_folder))
         return
     is_unsure = any(files.is_anothers(each, since) for each in files.files())  # the user may have copied it here
@@ -54,10 +52,10 @@ def _name_false(files: PrivateFiles) -> bool:
     return bool(names)
 
 
-def _is_new(folder: Path) -> bool:
+def _is_new(folder: Path, started: float) -> bool:
     """Return whether this folder, or the nearest that exists, holds nothing from an earlier start."""
     nearest = next(each for each in (folder, *folder.parents) if each.is_dir())
-    return all(each.lstat().st_mtime >= BEGUN_AT for each in nearest.iterdir())
+    return all(each.lstat().st_mtime >= started for each in nearest.iterdir())
 
 
 def _say(text: str, *values: object) -> None:

@@ -55,6 +55,7 @@ class Muting:
         self._launcher: Joined | None = None  # unless nothing is ever muted
         self._files: PrivateFiles | None = None
         self._pid = 0
+        self._started = 0.0  # the script
         self._free_until = 0.0  # when this machine has handed the job back
         self._is_overtaken = False  # it has only taken a final model, and has had that training's results before
         self._needs_answers = False  # to its POST requests
@@ -84,6 +85,7 @@ class Muting:
             return
         self._launcher = launcher
         self._pid = os.getpid()
+        self._started = time.time()
         self.trackers.runs = Path(launcher.folder, "trackers.json")
         self._needs_answers = Path(launcher.folder, NEEDS_ANSWERS).exists()
         atexit.register(self._end, launcher)
@@ -142,11 +144,12 @@ class Muting:
         is_last = files.is_recent if self.stage is Stage.REPLAYING else lambda _: False
         true = [each for each in files.files() if files.is_true(each) or (is_end and is_last(each))]
         if is_new:
-            placing.as_first(files, true, may_replace=lambda _: True)
+            placing.as_first(files, true, lambda _: True, self._started)
         elif launcher.rank == 0 or launcher.own_files:
-            placing.as_first(files, true, lambda each: is_end and (self.stage is Stage.PREPARING or is_last(each)))
+            is_unused = self.stage is Stage.PREPARING
+            placing.as_first(files, true, lambda each: is_end and (is_unused or is_last(each)), self._started)
         else:
-            placing.as_added(files, true, max(launcher.begun_at, self._free_until))
+            placing.as_added(files, true, max(launcher.begun_at, self._free_until), self._started)
 
     def _end(self, launcher: Joined) -> None:
         files = self._files

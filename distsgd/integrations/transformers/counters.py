@@ -10,6 +10,7 @@ from transformers.trainer import TRAINER_STATE_NAME
 from transformers.trainer_callback import ExportableState
 
 from distsgd.core.files import read_json
+from distsgd.integrations.transformers.unlogged import Unlogged
 
 COUNTERS = (
     "global_step",
@@ -25,18 +26,22 @@ COUNTERS = (
 class Counters:
     """The part of a trainer's state that a returning machine needs, so that it decides as the others do."""
 
-    def __init__(self, trainer: Any) -> None:
+    def __init__(self, trainer: Any, unlogged: Unlogged | None = None) -> None:
         self.trainer = trainer
+        self.unlogged = unlogged
 
     def state_dict(self) -> dict[str, str]:
         state = self.trainer.state
         counters = {name: getattr(state, name, None) for name in COUNTERS}
         callbacks = [each.state().get("attributes", {}) for each in self._callbacks()]
-        return {"json": json.dumps([counters, callbacks], default=float)}
+        unlogged = {"unlogged": json.dumps(self.unlogged.state())} if self.unlogged else {}
+        return {"json": json.dumps([counters, callbacks], default=float)} | unlogged
 
     def load_state_dict(self, saved: dict[str, str]) -> None:
         state, (counters, callbacks) = self.trainer.state, json.loads(saved["json"])
         vars(state).update(counters)
+        if self.unlogged and "unlogged" in saved:
+            self.unlogged.load(json.loads(saved["unlogged"]))
         state.best_model_checkpoint = str(best_folder(self.trainer)) if has_best(self.trainer) else None
         for callback, attributes in zip(self._callbacks(), callbacks, strict=False):
             vars(callback).update(attributes)

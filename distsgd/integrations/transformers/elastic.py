@@ -30,6 +30,7 @@ from distsgd.integrations.transformers.reporting import follow_muting
 from distsgd.integrations.transformers.settings import check_arguments, compared
 from distsgd.integrations.transformers.split import SplitTrainer
 from distsgd.integrations.transformers.stop_checkpoint import save_at_stop
+from distsgd.integrations.transformers.unlogged import Unlogged
 from distsgd.own_loop.optimizer import DistributedOptimizer, participant_of
 from distsgd.own_loop.participant.participant import Participant
 from distsgd.own_loop.participant.terms import Plan, Turn
@@ -64,6 +65,7 @@ class ElasticTrainer(TrainerCallback):
         self._stage = Stage.OUTSIDE
         self._copied_best: str | None = None  # a folder that has come from another machine
         self._split: SplitTrainer | None = None
+        self._unlogged: Unlogged | None = None  # with a split batch
         self._own_steps: tuple[Any, Any] = getattr(trainer, "get_batch_samples", None), trainer.training_step
         if team.splits:
             surround(trainer, "get_batch_samples", self._split_batches)
@@ -91,9 +93,11 @@ class ElasticTrainer(TrainerCallback):
             assert self._loader is not None
             self.optimizer = self.team.wrap(trainer.optimizer.optimizer, trainer.model, total)
             put_inside(trainer.optimizer, self.optimizer)
+            self._unlogged = Unlogged(trainer) if self.team.splits else None
+            counters = Counters(trainer, self._unlogged)
             plan = Plan(
                 total=total,
-                shared=[trainer.lr_scheduler, Counters(trainer), *filter(None, [trainer.accelerator.scaler])],
+                shared=[trainer.lr_scheduler, counters, *filter(None, [trainer.accelerator.scaler])],
                 compared=compared(trainer, self.team.has_own_data, self.team.splits) | {"number of steps": total},
                 variables=self._variables,
                 output=trainer.args.output_dir,
@@ -186,6 +190,8 @@ class ElasticTrainer(TrainerCallback):
 
     def _resume(self, train: Callable[..., Any], folder: str, *arguments: Any, **options: Any) -> Any:
         trainer, args = self.trainer, self.trainer.args
+        if self._unlogged:
+            self._unlogged.is_forgotten = True
         trainer.state.save_to_json(os.fspath(Path(folder, TRAINER_STATE_NAME)))
         off = dict.fromkeys(("eval_on_start", "restore_callback_states_from_checkpoint", "ignore_data_skip"), False)
         with patched(args, off), patched(trainer, {"_created_lr_scheduler": False}):
@@ -250,8 +256,12 @@ class ElasticTrainer(TrainerCallback):
             trainer.control.should_training_stop = True
             return
         needs_average = trainer.control.should_evaluate or trainer.control.should_save
+        if self._unlogged:
+            self._unlogged.restore(arguments[0])
         with self.participant.averaged() if needs_average else nullcontext():
             log_save_evaluate(*arguments, **options)
+        if self._unlogged:
+            self._unlogged.note(arguments[0])
         if trainer.state.global_step < trainer.state.max_steps and self._stage is Stage.TRAINING:
             trainer.control.should_training_stop = self.participant.request_stop(trainer.control.should_training_stop)
             if trainer.control.should_training_stop:

@@ -8,7 +8,7 @@ from typing import Any, NoReturn
 
 from torch import Tensor, nn
 
-from distsgd.core.elastic.last_step import is_last
+from distsgd.core.elastic.last_step import hears_offer, is_last
 from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.joined import SPLIT, noting_refusals
 from distsgd.core.variables import variables
@@ -57,6 +57,7 @@ class AtPlace:
         self._next_flags: Flags | None = None  # if the processes have agreed on them since the last step
         self._point = -1  # the last at which the scripts could have ended. There are two after each step
         self._wants_to_end = False
+        self._is_overruled = False  # this added machine has wanted to end, and the owner has not
         self._had_company = False
 
     @property
@@ -216,6 +217,8 @@ class AtPlace:
         self._wants_to_end |= is_wanted and not self.loop.is_added
         if not may_end:
             return False
+        if is_wanted and self.loop.is_added and self.local.rank == 0 and not self._is_overruled:
+            self._is_overruled = not hears_offer(self.loop.transport.membership, END)
         step = self.worker.step
         self._point = 2 * step + (self._point // 2 == step)
         flags = self._agree(self._point)

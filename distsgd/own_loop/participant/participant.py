@@ -53,6 +53,7 @@ class Participant:
         self.workers = max(stepper.worker.mesh.first_workers, self.rank + 1)  # without those that are added later
         self.processes = Processes(stepper, company.local)
         self._company = company
+        self._heard_owner_at = -1  # the step of the last evaluation
         self._average = average
         self._saved = saved
         self._chooser = chooser
@@ -365,6 +366,7 @@ class Participant:
 
     def of_owner(self, value: T) -> T:
         """Return the owner's JSON value, or this machine's if the owner does not come here."""
+        self._heard_owner_at = self._worker.step
         return next((each for rank, each in self.gather(value).items() if rank == self.owner), value)
 
     def _waiting(self, meet: Callable[[], T]) -> T:
@@ -373,7 +375,11 @@ class Participant:
 
     def request_stop(self, is_wanted: bool) -> bool:
         """Return whether all machines end here. Call this after each step, and again if that has ended an epoch."""
-        return self._company.request_stop(is_wanted, may_end=self.phase is Phase.BETWEEN_STEPS)
+        may_end = self.phase is Phase.BETWEEN_STEPS
+        if may_end and self._heard_owner_at == self._worker.step:  # so that no added machine begins another step
+            is_wanted = self.of_owner(bool(is_wanted))
+            self._heard_owner_at = -1
+        return self._company.request_stop(is_wanted, may_end)
 
     def stats(self) -> dict[str, float]:
         worker = self._worker
