@@ -153,6 +153,7 @@ def test_a_file_from_a_replay_stays_false_until_it_is_written_anew():
         ("../other/events.out.tfevents.1", True),
     ],
 )
-def test_caches_and_temporary_files_are_no_results(name, is_result):
+def test_caches_and_temporary_files_are_no_results(name, is_result, monkeypatch):
+    monkeypatch.setenv("HOME", "/home/user")  # the real one may be a temporary folder
     with in_folder():
         assert (Path(name).expanduser().absolute() in Scope([])) == is_result
