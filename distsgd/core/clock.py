@@ -79,6 +79,13 @@ class TrainingClock:
         """Count the time since a `mark` as waiting for data."""
         split.data_s += self.now() - since
 
+    def when_reached(self, note: Callable[[float], None]) -> None:
+        """Give `note` the time at which the device has done its work so far. The waits until then are counted first."""
+        note(self.now())
+
+    def look(self) -> None:
+        """Count what the device has finished, without waiting for it."""
+
     @property
     def suspended_s(self) -> float:
         """The seconds left out because this process, or one that it waited for, was suspended."""
@@ -123,7 +130,9 @@ class GpuClock(TrainingClock):
     def __init__(self, device: torch.device, slower: float = 1.0) -> None:
         super().__init__(self._catch_up, slower)
         self.device, self._lock = device, threading.Lock()
-        self._waits: deque[tuple[TimeBreakdown, bool, Moment, Moment]] = deque()  # True: a wait for data
+        self._spans: deque[tuple[Callable[[float], None], Moment, Moment]] = deque()  # each gets its seconds
+        self._reached: Moment | None = None  # the last of `when_reached`
+        self._reached_s = 0.0
 
     def mark(self) -> Moment:
         uncounted_s = -self.host_s() * self.slower + time.perf_counter()
@@ -132,27 +141,43 @@ class GpuClock(TrainingClock):
         return Moment(event, uncounted_s)
 
     def count_wait(self, split: TimeBreakdown, since: Moment) -> None:
-        self._waits.append((split, False, since, self.mark()))
-        self._count_finished()
+        def count(seconds: float) -> None:
+            split.wait_s += self.waited_s(seconds)
+
+        self._measure(count, since, self.mark())
 
     def count_data(self, split: TimeBreakdown, since: Moment) -> None:
-        self._waits.append((split, True, since, self.mark()))
-        self._count_finished()
+        def count(seconds: float) -> None:
+            split.data_s += seconds
+
+        self._measure(count, since, self.mark())
+
+    def when_reached(self, note: Callable[[float], None]) -> None:
+        """Only the differences between these times mean something."""
+
+        def count(seconds: float) -> None:
+            self._reached_s += seconds
+            note(self._reached_s)
+
+        end = self.mark()
+        start = self._reached or end
+        self._reached = end
+        self._measure(count, start, end)
+
+    def _measure(self, count: Callable[[float], None], start: Moment, end: Moment) -> None:
+        self._spans.append((count, start, end))
+        self.look()
 
     def _catch_up(self) -> None:
         torch.cuda.current_stream(self.device).synchronize()
-        self._count_finished()
+        self.look()
 
-    def _count_finished(self) -> None:
+    def look(self) -> None:
         with self._lock:
-            while self._waits and self._waits[0][3].event.query():
-                split, is_data, start, end = self._waits.popleft()
+            while self._spans and self._spans[0][2].event.query():
+                count, start, end = self._spans.popleft()
                 passed_s = start.event.elapsed_time(end.event) / 1000 - (end.uncounted_s - start.uncounted_s)
-                seconds = max(0.0, passed_s) / self.slower
-                if is_data:
-                    split.data_s += seconds
-                else:
-                    split.wait_s += self.waited_s(seconds)
+                count(max(0.0, passed_s) / self.slower)
 
 
 def clock_for(device: torch.device, slower: float = 1.0) -> TrainingClock:

@@ -1,6 +1,7 @@
 """One call of `step()` or `skip()`: completes the gradient, checks the script, and hands over to the method."""
 
 import math
+import operator
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any, NamedTuple
@@ -58,7 +59,7 @@ class Steps:
         self.roster = Roster(stepper.inner.optimizers, stepper.flat)
         self._audit = Audit(stepper) if is_audited else None
         self.had_gradient = False  # in the last step
-        self.take: Callable[[Callable[[bool], None]], None] = lambda step: step(False)  # see `Split.take`
+        self.take: Callable[[Callable[[bool], None], bool], None] = operator.call  # see `Split.take`
         self._clips = False  # the loop changes the mean gradient
         stepper.worker.faults.may_clip = True
         self._needs_backward = "SAM's second gradient" if stepper.inner.calls_closure else ""  # why no rank may skip it
@@ -162,7 +163,7 @@ class Steps:
                 if all(map(any, zip(*stepper.worker.mesh.gather((is_unclipped, self._clips)), strict=True))):
                     raise LoopError(CLIPS)  # in the first step, the rank that skips could not know
         self.had_gradient = not is_empty
-        self.take(lambda has_no_samples: stepper.step(is_empty or has_no_samples))
+        self.take(stepper.step, is_empty)
         stepper.watch.end_step()
         if stepper.chooser and not stepper.worker.mesh.is_elastic:  # elastic workers first let others join
             stepper.chooser.advance()

@@ -91,9 +91,10 @@ class Run:
 
         def attempt():
             work = split.share(self._batches(participant.completed_steps))
-            compute(sum(len(part.samples) for parts in work.parts for part in parts))
+            compute(sum(len(part.samples) for parts in work.parts for part in parts) or len(work.probe))
             passes = zip(work.batches, split.weights(work), strict=True)
-            weights.grad = sum(weight * self._gradient(weights, batch) for batch, weight in passes)
+            kept = 0 if weights.grad is None else weights.grad
+            weights.grad = kept + sum(weight * self._gradient(weights, batch) for batch, weight in passes)
             match training.troubles.pop(rank, None):
                 case Fault("stuck", _, lasts_s):
                     training.world.sleep(lasts_s)

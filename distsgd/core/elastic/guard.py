@@ -169,7 +169,7 @@ class Guard:
             team.links.send(peer.name, ("which size", self._questions), [name, step])
 
         def answers() -> list[Size] | None:
-            present = [peer for peer in asked if team.are_members(team.name, peer.name)]
+            present = [peer for peer in asked if team.are_members(team.name, peer.name) and team.works_with(peer.name)]
             if any(key not in peer.inbox for peer in present):
                 return None
             return [Size(*answer) for peer in present if (answer := peer.inbox.pop(key))]
@@ -189,6 +189,7 @@ class Guard:
         team, self.may_leave = self.membership, False
         team.reach(Stage.EXCLUDED)  # or it would take the others for dead when they hang up
         self.local.all(True)
+        team.use_team(None)
         for peer in (others := self._others()):
             team.links.send(peer.name, ("leaves",), [why])
         team.wait(lambda: not team.is_member or all(map(team.is_silent, others)) or None, "the others to go on")

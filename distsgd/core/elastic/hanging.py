@@ -34,16 +34,20 @@ class Hanging:
         """Return the ranks that hang, of those that this machine may have been waiting for."""
         usual_s = max([self._busy_s(now_s) - waited_s, *self._steps_s])
         patience_s = max(self.least_s, timing.SLOWEST_HELP * usual_s)
+        self._seen = {rank: each for rank, each in self._seen.items() if rank in statuses}
         found = []
         for rank, status in statuses.items():
             activity = Activity.of(status)
             progress = status["step"], status["pieces"], activity.replayed, activity.uploads and now_s
             if self._seen.get(rank, (None,))[0] != progress:
                 self._seen[rank] = progress, now_s
-            if min(waited_s, now_s - self._seen[rank][1]) > patience_s * 2 ** self.left_out[rank]:
+            if min(waited_s, self.still_s(rank, now_s)) > patience_s * 2 ** self.left_out[rank]:
                 found.append(rank)
         self.left_out.update(found)
         return found
+
+    def still_s(self, rank: int, now_s: float) -> float:
+        return now_s - self._seen[rank][1]
 
     def _busy_s(self, now_s: float) -> float:
         return 0.0 if self._begun_s is None else now_s - self._begun_s - self._waited_s

@@ -3,7 +3,7 @@
 They differ in what a state holds, and in who may begin. `Stage` names the stages of each life.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple, Protocol
@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, Protocol
 from distsgd.algorithms.compression.encoding import Compression
 from distsgd.core.elastic import timing
 from distsgd.core.elastic.activity import Stage
-from distsgd.core.elastic.admitting import Light, admit
+from distsgd.core.elastic.admitting import Background, Light, admit
 from distsgd.core.elastic.feeding import Feeds
 from distsgd.core.elastic.following import Follower, Known
 from distsgd.core.elastic.guard import Model
@@ -126,8 +126,8 @@ class Lifecycle:
         self.has_met = not agreed.is_inside_round
         return transport.guard.may_hand_over(self.model if self.has_met and agreed.is_wanted else None, worker.step)
 
-    def admit(self) -> float | None:
-        """Let waiting workers in. Return how long that has taken, or None if there were none."""
+    def admit(self, background: Background | None = None, held_back: Collection[int] = ()) -> float | None:
+        """Let waiting workers in, unless they are `held_back`. Return how long that has taken, if there were any."""
         worker, light = self.worker, None
         start_s, clock_s = env.now(), worker.clock.host_s()
         if self.catching_up and self._feeds and not shares_optimizer(worker.algorithm):
@@ -139,12 +139,13 @@ class Lifecycle:
             from_neighbour=gossips(worker.algorithm),
             padding=worker.wire.padding,
             light=light,
-            held_back=[rank for rank, each in often.items() if start_s < each.calm_s],
+            held_back=[*held_back, *(rank for rank, each in often.items() if start_s < each.calm_s)],
+            background=background,
         )
         if not ranks:
             return None
         worker.missed.time_s += (taken_s := worker.clock.host_s() - clock_s)
-        for rank in ranks:
+        for rank in ranks if self.membership.team is None else ():
             self._count_return(rank, start_s)
         return taken_s
 

@@ -1,6 +1,8 @@
 """One life of a worker: its roster, the two threads that keep it current, and its waits for the others."""
 
-from collections.abc import Callable, Sequence
+import math
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 from typing import Any, NamedTuple, TypeVar
 
 from distsgd.core.aliases import alias
@@ -10,6 +12,7 @@ from distsgd.core.elastic.connections import Key, Peer
 from distsgd.core.elastic.hanging import STOOD_STILL, Hanging
 from distsgd.core.elastic.heartbeats import Heartbeats
 from distsgd.core.elastic.lookout import Lookout
+from distsgd.core.elastic.patience import Patience
 from distsgd.core.elastic.rendezvous import NO_VIEW, View
 from distsgd.core.elastic.roster import Roster
 from distsgd.core.elastic.settings import PeerSettings as PeerSettings
@@ -50,6 +53,8 @@ class Membership(Roster):
         super().__init__(seat)
         self.drops_stuck = True  # a run that needs all its workers clears this
         self.hanging: Hanging | None = None  # while this worker owns a job
+        self.team: Sequence[str] | None = None  # if only some members share the sums: their names, the leader's first
+        self.patience = Patience()
         self.has_nan = False  # in the weights that it would hand over
         self.may_be_alone = False  # once excluded, the worker sees only itself instead of an `ExcludedError`
         self.is_hurried = False  # by a signal
@@ -104,20 +109,51 @@ class Membership(Roster):
         return self.local.of_first(not is_written())
 
     def current(self) -> View:
-        """Return the view, which includes this worker."""
+        """Return the view of those who share their sums with this worker, which it includes."""
         if (view := self.view).members.get(self.rank) != self.name:
             if self.may_be_alone:
                 return view._replace(members={self.rank: self.name})
             raise ExcludedError
-        return view
+        if self.team is None:
+            return view
+        return view._replace(members={rank: name for rank, name in view.members.items() if self.works_with(name)})
 
-    def wait(self, find: Callable[[], T | None], what: str) -> T:
+    def works_with(self, name: str) -> bool:
+        """Return whether that worker shares this one's sums, if it is a member. A team ends with its leader."""
+        if (team := self.team) is None or name == self.name:
+            return True
+        return name in team and self.name in team and self.are_members(team[0])
+
+    def use_team(self, names: Sequence[str] | None, patience: Patience | None = None) -> None:
+        """Sums that are under way begin again. A worker outside the team ends them alone."""
+        with self.changed:
+            self.team = names
+            self.patience = patience or self.patience
+            self.changed.notify_all()
+
+    @contextmanager
+    def blocking(self) -> Iterator[None]:
+        """Enclose a wait of the script, which uses up its patience."""
+        with self.changed:
+            (patience := self.patience).begin_wait(env.now())
+            if self.team:
+                self.changed.notify_all()
+        try:
+            yield
+        finally:
+            with self.changed:
+                patience.end_wait(env.now())
+
+    def wait(self, find: Callable[[], T | None], what: str, blocks_script: bool = True) -> T:
         """Call `find` whenever something has changed, until it returns a value."""
         begun_s = env.now()
-        with self.changed:
+        with self.blocking() if blocks_script else nullcontext(), self.changed:
             while (found := find()) is None:
                 self._check_wait(env.now() - begun_s, what)
-                self.changed.wait(self.beat_s)
+                if (left_s := self.patience.left_s(env.now())) > timing.INSTANT_S:
+                    self.changed.wait(min(self.beat_s, left_s))
+                else:
+                    self.patience.end()
         if self.hanging:
             self.hanging.note_wait(env.now() - begun_s)
         return found
@@ -190,7 +226,7 @@ class Membership(Roster):
                 problem = f"worker {self.rank} ends at step {self.step}, but worker {rank} has gone on to step {step}"
                 raise RunFailedError(f"{problem}; give all workers the same number of steps")
         if self.hanging and self.has_state and waited_s > self.beat_s:
-            self._drop_hanging(self.hanging, waited_s)
+            self.drop_hanging(self._awaited(), waited_s)
         if min(waited_s, env.now() - self.progress_s) > self.settings.timeout_s and not self._drops_stuck():
             remedy = (
                 f"it {self.outage.problem}" if self.outage.problem else "if another worker is only slow, raise that"
@@ -215,12 +251,14 @@ class Membership(Roster):
         self.settings.say_soon(f"leaves out {named([*stuck])} after waiting for timeout_s={self.settings.timeout_s:g}")
         return True
 
-    def _drop_hanging(self, hanging: Hanging, waited_s: float) -> None:
-        awaited = self._awaited()
-        if ranks := hanging.found_in({rank: peer.status for rank, peer in awaited.items()}, waited_s, env.now()):
+    def drop_hanging(self, peers: dict[int, Peer], waited_s: float = math.inf) -> None:
+        """Have those of these members left out that have stood still for too long, while this worker has waited."""
+        statuses = {rank: peer.status for rank, peer in peers.items() if peer.name not in self.stuck}
+        if self.hanging and (ranks := self.hanging.found_in(statuses, waited_s, env.now())):
             self.why_stuck = STOOD_STILL
-            self.stuck = self.stuck | {awaited[rank].name for rank in ranks}
-            self.settings.say_soon(f"leaves out {named(ranks)}, whose script has stood still for {waited_s:.0f} s")
+            self.stuck = self.stuck | {peers[rank].name for rank in ranks}
+            still_s = min(waited_s, self.hanging.still_s(ranks[0], env.now()))
+            self.settings.say_soon(f"leaves out {named(ranks)}, whose script has stood still for {still_s:.0f} s")
 
     def _awaited(self) -> dict[int, Peer]:
         peers = {rank: self.links.peer(name) for rank, name in self.view.members.items() if name not in self.stuck}

@@ -73,6 +73,7 @@ class Sums:
         self.membership, self.padding = team, padding
         self.last: dict[str, Sum] = {}  # by group
         self.bytes_sent = 0
+        self.least_step = 0  # of later sums. So their numbers begin anew, whatever a member has shared before
         self._earlier: dict[str, list[Sum]] = {}  # finished here, but maybe not everywhere
         self._open: deque[OpenSum] = deque()
         with team.changed:
@@ -87,6 +88,7 @@ class Sums:
     def start(self, x: Tensor, ranks: Sequence[int], step: int, kind: Kind = "vector") -> OpenSum:
         """Start a sum without waiting. x must be on the CPU, and never change."""
         group, activity = name_of(ranks), self.membership.activity
+        step = max(step, self.least_step)
         activity.begun = max(activity.begun, step)
         with self.membership.changed:
             before = next((each for each in reversed(self._open) if each.group == group), self.last.get(group))
@@ -102,7 +104,7 @@ class Sums:
         """Wait for the oldest open sum. The later ones advance meanwhile."""
         assert oldest is self._open[0]
         try:
-            while not isinstance(found := self.membership.wait(self._find, "a mean"), Sum):
+            while not isinstance(found := self.membership.wait(self._find, "a mean", blocks_script=False), Sum):
                 if (total := self._advance(*found)) is not None:  # type: ignore[arg-type]
                     found = Sum(oldest.place, total, oldest.present)
                     break
@@ -110,6 +112,17 @@ class Sums:
             return found
         finally:
             self._close_oldest()
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a sum with other members is under way."""
+        return any(each.peers for each in self._open)
+
+    def awaited(self) -> list[str]:
+        """Return the names of the members whose messages the oldest open sum lacks."""
+        return [
+            peer.name for each in [*self._open][:1] for peer in each.peers if each.key(each.awaited) not in peer.inbox
+        ]
 
     def kept(self, group: str) -> list[Sum]:
         """Return the finished sums that another member may still ask for, the oldest first."""
@@ -190,6 +203,8 @@ class Sums:
         """Tell the others that they may forget it. If no later sum has begun, its first message will do that."""
         with self.membership.changed:
             self.bytes_sent += self._open.popleft().bytes_sent
+            if self.membership.team and not self._open:  # the link is free for a backlog
+                self.membership.changed.notify_all()
             for following in self._under_way()[:1]:
                 for peer in following.peers:
                     self.membership.links.send(peer.name, ("needs", following.group), following.place)
@@ -205,7 +220,8 @@ class Sums:
         """Discard a message about a sum that this worker has finished. If the peer still needs the result, send it."""
         if key[0] in ("part", "sum", "answer") and (last := self.last.get(key[1])) and key[2:4] <= last.place:
             del peer.inbox[key]
-            if key[0] == "part" and not self.membership.is_left_out:  # or it would send a sum of only its own values
+            is_shared = self.membership.works_with(peer.name) and not self.membership.is_left_out
+            if key[0] == "part" and is_shared:  # or it would send a sum of only its own values
                 result = next((each[1:] for each in self.kept(key[1]) if each.place == key[2:4]), ())
                 self.membership.links.send(peer.name, ("answer", *key[1:]), result)
 
@@ -214,7 +230,11 @@ class Sums:
         team, earlier = self.membership, self._earlier.get(group, [])
         while earlier:
             names = (team.view.members.get(rank) for rank in earlier[0].present if rank != team.rank)
-            needed = (team.links.peer(name).inbox.get(("needs", group), ()) for name in names if name)
+            needed = (
+                team.links.peer(name).inbox.get(("needs", group), ())
+                for name in names
+                if name and team.works_with(name)
+            )
             if any(tuple(place) <= earlier[0].place for place in needed):
                 return
             del earlier[0]

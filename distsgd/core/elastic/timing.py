@@ -14,6 +14,7 @@ MOST_EXCUSES = 3  # a slow place has one outage after the other, which would hid
 FIRST_LOST_AFTER = 5  # times detection_s without a sign of the first machine's launcher. Then another takes over
 HANGS_AFTER = 2  # times detection_s. The owner waits at least so long for a member that makes no progress,
 SLOWEST_HELP = 5  # and so many times as long as its own longest recent step, with any evaluation
+INSTANT_S = 1e-4  # a shorter wait is over
 
 # -- records in the meeting place
 BEATS_PER_RECORD = 4

@@ -20,6 +20,7 @@ from distsgd.core.environment import env
 
 WINDOW = 8  # 16 MB, which fill 1 Gbit/s up to a round trip of 110 ms
 STATE, EXTENT, FEED = ("state",), ("extent",), ("feed",)  # keys of messages
+NO_WAIT = ("no wait",)  # tells a new member that the others train on while its state arrives
 T = TypeVar("T")
 MakeRoom = Callable[[], None] | None  # drops a worker's own state; None if it has none
 
@@ -67,7 +68,7 @@ class Transfer:
             if len(piece):
                 yield piece
 
-    def receive(self, name: str) -> Pieces:
+    def receive(self, name: str, is_quiet: bool = False) -> Pieces:
         """Yield the pieces from a worker, or raise `BrokenTransferError`."""
         peer, begun_s, long_s, nbytes = self.links.peer(name), env.now(), timing.LONG_WAIT_S, 0
         for number in count():
@@ -78,9 +79,9 @@ class Transfer:
             self.membership.pieces_received += self.membership.is_member  # only then do the others wait
             self.membership.progress_s = env.now()
             nbytes += len(parts[0])
-            if env.now() - begun_s > long_s:
+            if env.now() - begun_s > long_s and not is_quiet:
                 long_s *= 2
-                others = "wait" if self.membership.is_member else "train on"
+                others = "wait" if self.membership.is_member and NO_WAIT not in peer.inbox else "train on"
                 self.membership.settings.say(
                     f"has received {nbytes / 1e6:.0f} MB of the state, and the others {others}"
                 )

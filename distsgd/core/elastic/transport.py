@@ -69,6 +69,7 @@ class ElasticTransport:
         self.worker, self.wire, self.membership, self.local = worker, worker.wire, membership, membership.local
         self.sums, self._exchanges = Sums(membership, self.wire.padding), Exchanges(membership, self.wire)
         self.has_synchronized = False  # a mean over all workers has ended; whoever reads this resets it
+        self.contributors: set[tuple[int, ...]] = set()  # to each mean of a gradient; likewise
         self.gradient_order: list[int] | None = None  # see `SurvivingBuckets`
         self.loss_scale: Callable[[], float] = lambda: 1.0  # a power of 2, by which the gradients are too large
         has_shares = not (self.local.is_sharded or self.local.has_one_link)
@@ -113,6 +114,8 @@ class ElasticTransport:
             _, total, present = self._counted(future)
             if is_update:
                 self._note(group, present, step)
+            if kind == "gradient":
+                self.contributors.add(tuple(present))
             [total] = from_host([total], [self.wire.mesh.home(device)])
             mean = total if kind == "gradient" else total / len(present)
             return self.wire.assembled([Share(mean, length, device)])[0]
@@ -197,10 +200,10 @@ class ElasticTransport:
     ) -> Request[Sum]:
         """Start what `sum_now` does, among all workers or these `ranks`. x must be on the CPU, and never change."""
         future = self._start(x, ranks or self.worker.everyone.ranks, kind, step)
-        return Request(lambda: self.membership.over_link(lambda: self._in_order.result(future)[0]))
+        return Request(lambda: self.membership.over_link(lambda: self._result(future)[0]))
 
     def drain(self) -> None:
-        self._in_order.result(self._in_order.start(lambda: None, in_background=False))
+        self._result(self._in_order.start(lambda: None, in_background=False))
 
     def close(self) -> None:
         self.membership.close()  # this ends the sums that still wait
@@ -220,8 +223,12 @@ class ElasticTransport:
 
         return self._in_order.start(job, in_background=kind == "gradient" or self.worker.overlaps_means)
 
+    def _result(self, future: Future[T]) -> T:
+        with self.membership.blocking():
+            return self._in_order.result(future)
+
     def _counted(self, future: Future[tuple[Sum, int]]) -> Sum:
-        result, sent = self._received(lambda: self._in_order.result(future))
+        result, sent = self._received(lambda: self._result(future))
         self.worker.breakdown.count_sent(0 if self.local.is_replica else sent)
         return result
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
 
+import torch
 from torch import nn
 from torch.optim import Optimizer
 from torch.optim.lr_scheduler import LRScheduler
@@ -182,10 +183,14 @@ class ElasticAccelerator:
         yield from self.start().batches() if is_training else self._other_batches(data.split)
 
     def _other_batches(self, loader: Any) -> Iterator[Any]:
-        """Each machine reads all of such a loader, and evaluates the average."""
-        if self.loop is not None:
-            self.loop.begin_evaluation()
-        return iter(loader)
+        """Such a loader is not divided, and each machine evaluates the average."""
+        if self.loop is None:
+            return iter(loader)
+        self.loop.begin_evaluation()
+        return self.loop.other_batches(loader, iter(loader), self._is_evaluating)
+
+    def _is_evaluating(self) -> bool:
+        return not (torch.is_grad_enabled() and any(each.training for each in self.accelerator._models))
 
     @property
     def _is_idle(self) -> bool:
@@ -231,7 +236,9 @@ class ElasticAccelerator:
         participant = self.loop.participant
         if participant.phase is Phase.BEHIND:
             return False
-        return any(participant.gather(is_set and not participant.is_added).values())
+        if participant.owner is not None:
+            return participant.of_owner(bool(is_set and not participant.is_added))
+        return any(participant.gather(is_set).values())
 
     def _at_the_end(self, wait: Callable[[], None]) -> None:
         if self.loop is not None and self.loop.is_at_total and self.loop.has_stepped:

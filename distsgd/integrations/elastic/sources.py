@@ -168,3 +168,10 @@ class Streamed:
                 yield batch
             problem = "has no batches" if epoch == 0 else "has ended, and cannot be read again"
             require(not is_empty, "the training data", ..., problem, "pass a loader that starts anew in each epoch")
+
+
+def stop_reading(loader: Any) -> None:
+    """Accelerate keeps a list of the loaders that are being read."""
+    state = getattr(loader, "gradient_state", None)
+    if state is not None and any(each is loader for each in state.dataloader_references):
+        loader.end()

@@ -22,6 +22,7 @@ from distsgd.integrations.lightning.best_checkpoint import mark_of, save_final_m
 from distsgd.integrations.lightning.counters import Counters
 from distsgd.integrations.lightning.shards import ShardedCheckpoints, saves_folders
 from distsgd.integrations.lightning.split import SplitFit, in_steps
+from distsgd.integrations.lightning.validation import SharedValidation
 from distsgd.integrations.muting.stages import MUTING
 from distsgd.integrations.parts import agreed_on, by_class, copies_in, mean_of
 from distsgd.integrations.patching import surround
@@ -78,6 +79,7 @@ class ElasticFit:
         self._optimizer: Any = None
         self._resumed_best: list[str] = []  # what the script's own checkpoint names
         self._split = SplitFit(trainer, self.on_train_batch_start) if team.splits else None
+        self._validation = SharedValidation(trainer) if team.splits else None
         self._shards = ShardedCheckpoints(trainer)
         surround(trainer.strategy, "setup_environment", self._before_loggers)
         surround(trainer.strategy, "process_dataloader", self._share_data)
@@ -154,8 +156,12 @@ class ElasticFit:
     def on_validation_start(self, trainer: Any, _: Any) -> None:
         if self._stage is not Stage.PREPARING and trainer.state.fn == "fit":
             self.participant.show_average(*copies_in(trainer.callbacks))
+            if self._validation and self._split and self.participant.phase is Phase.BETWEEN_STEPS:
+                self._validation.begin(self._split.passes)
 
     def on_validation_end(self, *_: Any) -> None:
+        if self._validation:
+            self._validation.end()
         if self._stage is not Stage.PREPARING and self.participant.shows_average:
             self._agree_on_metrics()
 

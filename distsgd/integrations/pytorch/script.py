@@ -145,7 +145,7 @@ class Script:
         is_drawn = self.training is not None and self.training.parts.reading.loader is None
         batches = Watch(plain, loader, lambda *_: None, self._note_indices).iterator() if is_drawn else plain(loader)
         self._unshared.add(batches)
-        return batches
+        return self.training.other_batches(loader, batches) if self.training else batches
 
     def _note_indices(self, indices: object) -> None:
         if self.training and indices is not None:

@@ -84,6 +84,11 @@ class Training:
             self.parts.showing.before_reading()
         return shared
 
+    def other_batches(self, loader: DataLoader[Any], batches: Iterator[Any]) -> Iterator[Any]:
+        return self.loop.other_batches(
+            loader, batches, lambda: not (torch.is_grad_enabled() and self._is_in_train_mode)
+        )
+
     def watch_forward(self, module: nn.Module) -> bool:
         """Follow the calls of this module, from the running one on. Return False if it is not being trained."""
         if self._trained.isdisjoint(module.parameters()) or self._is_evaluating():

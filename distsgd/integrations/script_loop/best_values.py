@@ -65,6 +65,19 @@ class BestValues:
         here = {path: each for path, each in self._changed.items() if not self._is_missing(each)}
         set_values(here | sums)
 
+    def scores(self) -> dict[str, Any]:
+        """Return as JSON what has changed."""
+        state = _packed(self._changed)
+        numbers = {path: each for path, each in state["numbers"].items() if isinstance(each, int | float | str)}
+        return state | {"numbers": numbers, "files": self._files}
+
+    def take_scores(self, scores: Mapping[str, Any]) -> None:
+        """Give the script another machine's."""
+        self.reset()
+        self._changed = _unpacked(scores)
+        self._files = dict(scores["files"])
+        set_values({path: each for path, each in self._changed.items() if not self._is_missing(each)})
+
     def _is_missing(self, value: object) -> bool:
         return type(value) is str and bool(self._files.get(value)) and not os.path.lexists(value)
 

@@ -18,8 +18,9 @@ from distsgd.errors import LoopError
 from distsgd.integrations.muting.stages import MUTING
 from distsgd.integrations.script_loop import false_lists
 from distsgd.integrations.script_loop.earlier_files import EarlierFiles, numbers_in
+from distsgd.integrations.script_loop.evaluations import Evaluations
 from distsgd.integrations.script_loop.exits import is_raising
-from distsgd.integrations.script_loop.feeds import Feed
+from distsgd.integrations.script_loop.feeds import Feed, SplitBatches
 from distsgd.integrations.script_loop.feeds import Position as Position
 from distsgd.integrations.script_loop.replay import Replay
 from distsgd.own_loop.averaging import Copy
@@ -68,6 +69,9 @@ class ScriptLoop:
         self.place = Place.BETWEEN_EPOCHS
         self.on_batch: Callable[[bool], None] = lambda is_last: None
         self.files = EarlierFiles(self._must_stay)
+        self.evaluations = (
+            Evaluations(feed.passes, feed.position.best_values) if isinstance(feed, SplitBatches) else None
+        )
         self.jumped_to: int | None = None  # the step of its last return
         self.counters: tuple[str, ...] = COUNTERS  # the names under which the script may count its steps
         self.sees_all_saves = False  # its adapter shows the average before each
@@ -197,6 +201,13 @@ class ScriptLoop:
         is_own = self.has_stepped and not (participant.shows_average or participant.is_over)
         if is_own and participant.processes.do_all_call("an evaluation"):
             self.show_average()
+
+    def other_batches(self, loader: Any, batches: Iterator[Any], is_evaluating: Callable[[], bool]) -> Iterator[Any]:
+        """Return those of any loader but the training's. An added machine may not need all."""
+        is_shortened = self.evaluations is not None and self.participant.is_added and not self.participant.is_over
+        return (
+            self.evaluations.batches(loader, batches, is_evaluating) if self.evaluations and is_shortened else batches
+        )
 
     @contextmanager
     def averaged(self, *copies: Copy) -> Iterator[None]:
@@ -337,9 +348,13 @@ class ScriptLoop:
         if before not in (Phase.BEHIND, Phase.COMPUTING):
             self.position.best_values.note()
             self.position.kept_lists.note()
+        if self.evaluations:
+            self.evaluations.before_step()
         self._turn = turn = self.participant.begin_step()
         if before is Phase.BEHIND:
             self.position.best_values.restore()
+        if self.evaluations and turn is Turn.COMPUTE:
+            self.evaluations.begin_step()
         steps = self.participant.completed_steps
         self._follow_muting(turn, before)
         if turn in (Turn.JUMP, Turn.END) and before not in (Phase.FINISHED, Phase.LEFT):

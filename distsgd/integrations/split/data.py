@@ -9,7 +9,7 @@ import torch
 
 from distsgd.core.quotas import Batch
 from distsgd.errors import require
-from distsgd.integrations.elastic.sources import Peekable, Streamed, length_of, parts_of, with_own_batches
+from distsgd.integrations.elastic.sources import Peekable, Streamed, length_of, parts_of, stop_reading, with_own_batches
 from distsgd.integrations.split.order import CPU, Order
 from distsgd.own_loop.participant.participant import Participant
 from distsgd.own_loop.split.split import Split
@@ -31,6 +31,7 @@ class IndexedData:
         self.order.loader = self.loader
         vars(self.loader)["rng_types"] = None
         self.repeats: int = max(getattr(each, "repeat_count", 1) for each in self._samplers)
+        self.workers: int = self._inner.num_workers
         self.has_groups = any(getattr(each, "mini_repeat_count", 1) > 1 for each in self._samplers)
         self._samples = length_of(self._inner.dataset) or len(loader)
         self._is_plain = True  # the planned batches are the script's own
@@ -69,14 +70,14 @@ class IndexedData:
         """They are spread, because a dataset may be sorted by class or length."""
         return [number * self._samples // count for number in range(count)]
 
-    def expect(self, batches: list[Batch], later: Callable[[], Iterable[Batch]], is_plain: bool) -> None:
-        """Make these the next batches. If the loader has read others ahead, it begins again."""
+    def expect(self, batches: list[Batch], later: Callable[[], Iterable[Batch]], is_plain: bool) -> bool:
+        """Make these the next batches. If the loader has read others ahead, it begins again. Return whether it has."""
         unread = [*itertools.islice(self._coming, max(0, len(batches) - len(self._ahead)))]
         self._is_plain = is_plain
         if self._reading is not None and [*self._ahead, *unread][: len(batches)] == batches:
             self._next.extend(unread)
             self._ahead.extend(unread)
-            return
+            return False
         self.close()
         if not is_plain:
             self.order.seeds.manual_seed(int(torch.randint(2**31, (), device=CPU)))
@@ -85,6 +86,7 @@ class IndexedData:
         self._coming = iter(later())
         self._due.due = self._feed()
         self._reading = Peekable(self.loader)
+        return True
 
     def _feed(self) -> Iterator[Batch]:
         while True:
@@ -107,11 +109,9 @@ class IndexedData:
         return self._reading.peek()
 
     def close(self) -> None:
-        """End the loader's workers. Accelerate keeps a list of the loaders that are being read."""
+        """End the loader's workers."""
         self._reading = None
-        state = getattr(self.loader, "gradient_state", None)
-        if state is not None and any(each is self.loader for each in state.dataloader_references):
-            self.loader.end()
+        stop_reading(self.loader)
 
 
 class StreamedData:
@@ -121,6 +121,7 @@ class StreamedData:
     repeats = 1
     has_groups = False
     order = None
+    workers = 0
 
     def __init__(self, loader: Any) -> None:
         self.loader = loader
@@ -137,7 +138,7 @@ class StreamedData:
 
     def enter(self, epoch: int, places: range, split: Split, participant: Participant) -> None:
         self._offset = epoch * (split.terms.shape.length or 0)
-        self._kept = 2 * sum(split.dealer.rounds) * split.terms.shape.accumulation
+        self._kept = 2 * split.round_steps * split.terms.shape.accumulation
 
     def batches(self, places: range, processes: int) -> list[Batch] | None:
         return [[self._offset + place] for place in places]
@@ -145,8 +146,9 @@ class StreamedData:
     def examples(self, count: int) -> Batch:
         return [0]
 
-    def expect(self, batches: list[Batch], later: Callable[[], Iterable[Batch]], is_plain: bool) -> None:
+    def expect(self, batches: list[Batch], later: Callable[[], Iterable[Batch]], is_plain: bool) -> bool:
         self._next = deque(batches)
+        return False
 
     def read(self) -> Any:
         [number] = self._next.popleft()

@@ -137,7 +137,8 @@ class Passes:
         self.work = work = self.split.share(next(steps_from(first)), was_read=self.terms.reads_ahead and place > 0)
         self._forecast = lambda: self.split.forecast(steps_from(first + count))
         self.probing = Probing(self.split, self.data, work.probe) if work.probe else None
-        self.data.expect(work.batches, self._forecast, self.split.is_plain)
+        has_restarted = self.data.expect(work.batches, self._forecast, self.split.is_plain)
+        self.split.note_loader(self.data.workers, has_restarted)
         self.accumulated = min(count, end - first)
         self.left = len(work.batches)
         self.current = None
@@ -150,7 +151,7 @@ class Passes:
 
     @property
     def _cutting(self) -> Cutting:
-        return self.split.dealer.agreed.cutting
+        return self.split.cutting
 
     def read_ahead(self, count: int) -> list[Any]:
         """Return the batches of the next passes."""
@@ -178,7 +179,7 @@ class Passes:
             self.probing.begin()
         if not (number or self.split.is_alone or self.is_idle) and self._marked_steps < MARKED_STEPS:
             self._marked_steps += 1
-            self.split.dealer.mark = _mark_of(self.current)
+            self.split.note_first_samples(_mark_of(self.current))
         return self.current.batch
 
     def stand_ins(self) -> Iterator[Any]:
@@ -207,6 +208,8 @@ class Passes:
 
     def _note_skipping(self) -> None:
         """Alone, the script would have skipped the whole batch, and its step."""
+        if self.split.only_follows:
+            return
         self.split.note_inexact(Inexact.SKIPPED)
         if not self._has_skipped:
             self.participant.say(SKIPS)
@@ -295,6 +298,7 @@ class Passes:
             return
         if self.current.has_backward and not (self._latest[0].has_backward or self._gathers):
             self._refuse_other_machines()
+        self.terms.may_add_passes &= not self.current.has_backward
         self.current.has_backward = True
         self._check_loss(loss, self.current)
         if self._cutting.has_class_weights and loss.grad_fn:

@@ -47,6 +47,7 @@ class Probing:
 
     def begin(self) -> None:
         """Call this once the batch is read."""
+        self.split.note_batch_read()
         self.split.draw_alike()
         self._global_states = random_states.comparable(self._device)
         self._own_states = [*map(_state_of, self._generators)]
@@ -59,7 +60,7 @@ class Probing:
         with projecting(own, parameters, discards=weight is None) as gradient:
             backward(float(not self.split.is_sharded) if weight is None else weight)
         is_noisy = self._is_noisy or self._own_states != [*map(_state_of, self._generators)]
-        self.split.dealer.checker.probe = Probe(float(own.detach()), is_coarse, is_noisy, self._setup(), gradient)
+        self.split.note_probe(Probe(float(own.detach()), is_coarse, is_noisy, self._setup(), gradient))
 
     def _setup(self) -> int:
         """Two kinds of GPU may turn one seed into other dropout masks."""

@@ -26,6 +26,7 @@ from distsgd.integrations.muting.stages import MUTING
 from distsgd.integrations.parts import agreed_on, by_class, put_inside
 from distsgd.integrations.patching import patched, surround, surround_all
 from distsgd.integrations.transformers.counters import Counters, best_folder, has_best
+from distsgd.integrations.transformers.evaluation import evaluate_together, needs_only_metrics
 from distsgd.integrations.transformers.reporting import follow_muting
 from distsgd.integrations.transformers.settings import check_arguments, compared
 from distsgd.integrations.transformers.split import SplitTrainer
@@ -244,6 +245,10 @@ class ElasticTrainer(TrainerCallback):
         return loss
 
     def _agree_on_metrics(self, evaluate: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+        split = self._split.passes.split if self._split and self._stage is Stage.TRAINING else None
+        is_own = arguments and options.get("description") == "Evaluation" and needs_only_metrics(self.trainer)
+        if split and split.is_led and is_own and self.participant.shows_average:
+            return evaluate_together(self.trainer, split, arguments[0], partial(evaluate, *arguments, **options))
         output = evaluate(*arguments, **options)
         if self.optimizer is not None and self.participant.shows_average and output.metrics:
             output.metrics.update(agreed_on(self.participant, output.metrics))

@@ -72,7 +72,7 @@ class SplitTrainer:
                 with accelerator.no_sync(model) if passes.left > 1 else nullcontext():
                     self._take_pass(model)
             if passes.is_complete():
-                return torch.tensor(passes.split.loss, device=self.trainer.args.device)
+                return torch.as_tensor(passes.split.loss, dtype=torch.float32, device=self.trainer.args.device)
             self._count_items()
 
     def _take_pass(self, model: Any) -> None:
@@ -108,7 +108,8 @@ class SplitTrainer:
             return batches
         with patched(args, {"average_tokens_across_devices": False, "_n_gpu": min(args.n_gpu, 1)}):
             own = self._items_in([each for each, parts in zip(batches, passes.work.parts, strict=True) if parts])
-        [total] = passes.split.totals([0.0 if own is None else float(torch.as_tensor(own).sum())], passes.work)
+        count = 0.0 if own is None else float(torch.as_tensor(own).sum())
+        [total] = passes.split.totals([count], passes.work, of="the step")
         total *= passes.own.processes / passes.shape.processes
         if not args.average_tokens_across_devices:
             total = total // args.n_gpu if args.n_gpu > 1 else total / args.world_size  # as Trainer rounds

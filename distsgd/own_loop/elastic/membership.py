@@ -9,7 +9,7 @@ import math
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 import torch
 from torch import Tensor
@@ -63,6 +63,15 @@ class Postponed(NamedTuple):
         return {id(each) for each in self.objects if not isinstance(each, torch.Generator)} <= {*map(id, shared)}
 
 
+class Leading(Protocol):
+    """A way in which the first machine may lead the steps. `Orders` explains the calls."""
+
+    @property
+    def has_ended(self) -> bool: ...
+    def begin_life(self, transport: ElasticTransport) -> None: ...
+    def admit(self) -> None: ...
+
+
 class ElasticLoop:
     """A worker's membership in one training, across all its returns. `settings` must be the same on all workers."""
 
@@ -84,6 +93,7 @@ class ElasticLoop:
         self.meets_any = False  # it averages with those who come, even if others do not
         self.final_copies: list[Tensor] | None = None  # those of `finish()`, if it has taken the others' final model
         self.ownership: Ownership | None = None  # with a growing batch, all workers are equal
+        self._leading: Leading | None = None
         if place.joined and place.joined.batch == SPLIT:
             self._use_owner()
         if place.joined and place.joined.own_data:
@@ -184,7 +194,8 @@ class ElasticLoop:
         self.has_own_data = True
         self.stepper.shares.make_own()
 
-    def use_split_batch(self) -> None:
+    def use_split_batch(self, leading: Leading) -> None:
+        self._leading = leading
         self.stepper.reduction.is_split = self.worker.compresses_early = True
         self.stepper.shares.is_used = False
         self.stepper.shares.per_step = 0
@@ -265,7 +276,7 @@ class ElasticLoop:
         if stepper.shares.is_used:
             sharing.compare(stepper.shares, transport.membership, self.lifecycle.has_met, self.has_own_data)
         if may_admit:
-            self.lifecycle.admit()
+            self._admit()
         if self.ownership and may_admit:
             self.ownership.wait_for_first(transport.membership, partial(self._admit_again, flags), self._must_go)
         if self.ownership:
@@ -279,10 +290,13 @@ class ElasticLoop:
 
     def _admit_again(self, flags: Flags) -> None:
         if self.lifecycle.between_steps(flags.readiness):
-            self.lifecycle.admit()
+            self._admit()
+
+    def _admit(self) -> None:
+        (self._leading or self.lifecycle).admit()
 
     def _must_go(self) -> bool:
-        return bool(self.notices.held) or self.place.must_exit
+        return bool(self.notices.held or self.place.must_exit or (self._leading and self._leading.has_ended))
 
     def finish(self, copies: Sequence[Tensor] = (), sent_away: Sequence[int] = ()) -> None:
         """Complete the last round among those who are present. All take the model that the first of them writes."""
@@ -424,6 +438,8 @@ class ElasticLoop:
         stepper.reduction.reset()
         self.handover.side.load_state_dict(state.pop("side"))
         handover.adopt(stepper, transport, self.shared, state)
+        if self._leading:
+            self._leading.begin_life(transport)
 
     def _load_postponed(self) -> None:
         postponed, self.postponed = self.postponed, None

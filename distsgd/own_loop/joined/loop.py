@@ -119,14 +119,19 @@ class JoinedLoop:
         self.reporter.send(Outcome.FINISHED, final=final, ended_at=env.unix_time(), problem=None, is_held=False)
         env.sleep(FILE_LAG_S)
 
-    def with_wishes(self, flags: Flags, has_next_step: bool) -> Flags:
-        """Add what the launcher and the other commands ask for. Only the first process calls this."""
+    def with_wishes(self, flags: Flags, has_next_step: bool, all_stop: Callable[[bool], bool] | None = None) -> Flags:
+        """Add what the launcher and the other commands ask for. Only the first process calls this.
+
+        If one machine decides whether `all_stop`, they need not agree on it.
+        """
         loop = self.loop
         membership = loop.lifecycle.membership
         order = Order.GO_ON
         if has_next_step and loop.takes_part:
             must_stop = loop.place.seats is not None and loop.place.seats.must_stop
-            is_agreed = is_last(membership, seats.STOP, self.worker.step, must_stop)
+            is_agreed = (
+                all_stop(must_stop) if all_stop else is_last(membership, seats.STOP, self.worker.step, must_stop)
+            )
             order = Order.STOP if is_agreed else Order.LEAVE if self._must_leave() else order
         must_send = bool(self._sender.requests) and membership.leads
         must_save = self.reporter.steps > 0 and (env.now() > self._save_at_s or self.wish_to_save.is_set())

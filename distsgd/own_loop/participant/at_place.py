@@ -25,6 +25,7 @@ from distsgd.own_loop.joined.loop import Calls, JoinedLoop
 from distsgd.own_loop.participant.average import Average
 from distsgd.own_loop.participant.randomness import Randomness, own_generators
 from distsgd.own_loop.participant.terms import Plan, Stateful
+from distsgd.own_loop.split.led.orders import Orders
 from distsgd.own_loop.split.settings import Settings
 from distsgd.own_loop.split.split import Split
 from distsgd.own_loop.split.terms import Terms
@@ -59,6 +60,11 @@ class AtPlace:
         self._wants_to_end = False
         self._is_overruled = False  # this added machine has wanted to end, and the owner has not
         self._had_company = False
+        self._orders: Orders | None = None
+
+    @property
+    def _led(self) -> Orders | None:
+        return self._orders if self._orders and self._orders.are_given else None
 
     @property
     def workers(self) -> int:
@@ -157,7 +163,8 @@ class AtPlace:
             if self.local.rank == 0 and point is not None:
                 flags = flags._replace(must_end=is_last(membership, END, point, self._wants_to_end))
             if self.local.rank == 0 and self.joined:
-                flags = self.joined.with_wishes(flags, has_next_step=self.worker.step < self._total)
+                all_stop = self._led.must_stop if self._led else None
+                flags = self.joined.with_wishes(flags, self.worker.step < self._total, all_stop)
             return Flags(*self.local.largest(*flags))
 
     def _save_alone(self, *arguments: Any) -> bool:
@@ -185,7 +192,9 @@ class AtPlace:
 
     def split(self, terms: Terms, settings: Settings, chooser: Chooser | None) -> Split:
         report = self.joined.reporter.note_split if self.joined else lambda **_: None
-        return Split(self.loop, terms, settings, chooser, report)
+        split = Split(self.loop, terms, settings, chooser, report)
+        self._orders = split.orders
+        return split
 
     def note_loss(self, loss: Tensor | None) -> None:
         if self.joined:
@@ -217,6 +226,8 @@ class AtPlace:
         self._wants_to_end |= is_wanted and not self.loop.is_added
         if not may_end:
             return False
+        if self._led:
+            return self._led.of_first(END, bool(self.local.largest(self._wants_to_end)[0]))
         if is_wanted and self.loop.is_added and self.local.rank == 0 and not self._is_overruled:
             self._is_overruled = not hears_offer(self.loop.transport.membership, END)
         step = self.worker.step
@@ -259,8 +270,10 @@ class AtPlace:
         may_be_first = self._plan is not None or self.worker.step < self._total
         if not (may_be_first and loop.takes_part) or self.is_leaving:
             return []
+        if self._led and not self._led.end():
+            self._leave_early()
         if loop.ownership and loop.is_added:
-            if not meetings.ends_too(loop.transport.membership, loop.ownership.rank, self.worker.step):
+            if not (self._led or meetings.ends_too(loop.transport.membership, loop.ownership.rank, self.worker.step)):
                 self._leave_early()
             if self.local.of_first(loop.ownership.rank in loop.transport.membership.view.members):
                 return []

@@ -143,8 +143,7 @@ class Participant:
 
     def quota_of(self, rank: int) -> float:
         """Return that machine's part of the script's batch."""
-        deal = self._split.dealer.agreed.deal if self._split else None
-        return deal.quotas().get(rank, 0.0) if deal else 1.0
+        return self._split.quota_of(rank) if self._split else 1.0
 
     def __str__(self) -> str:
         return f"{self._stepper.method.description}, workers={self.workers}"
@@ -162,13 +161,13 @@ class Participant:
         warn_if_too_short(self._stepper, total)
         self._saved.total = None if self._stepper.is_closed else total
         if split := self._split:
-            split.total = total
+            split.expect(total)
             if self._turns is None and split.has_left:
                 split.needs_trial()  # such a loop takes none, but may have to stand by
         with closing(self._company.steps(total, [*shared, *filter(None, [split])])) as steps:
             for step in steps:
                 yield from self._offer(step)
-                if self._worker.step == step and not (split and split.has_left):
+                if self._worker.step == step and not (split and (split.has_left or self._turns is not None)):
                     raise LoopError("the loop over steps() did not call step(); call it once for each step")
 
     def split(self, terms: Terms, settings: Settings) -> Split:
@@ -345,6 +344,8 @@ class Participant:
     def show_average(self, *copies: Copy) -> None:
         """Put the mean of the machines that come here into the model, until the next `begin_step`."""
         if not (self.shows_average or self.is_over):
+            if self._split and self.phase is Phase.COMPUTING:
+                self._split.wait_longer()
             self._waiting(partial(self._average.show, copies))
             self.draw_alike(True)
 
@@ -366,6 +367,8 @@ class Participant:
 
     def of_owner(self, value: T) -> T:
         """Return the owner's JSON value, or this machine's if the owner does not come here."""
+        if self._split and self._split.is_led and not self.is_over:
+            return value if self.phase is Phase.BEHIND else self._split.value_of_first(value)
         self._heard_owner_at = self._worker.step
         return next((each for rank, each in self.gather(value).items() if rank == self.owner), value)
 

@@ -52,11 +52,11 @@ class Checks:
         kept = {key: each for key, each in self.doubts.items() if int(key) in added}
         self.doubts = kept | {str(rank): [] for rank in new}
 
-    def judge(self, probes: Mapping[int, Probe]) -> dict[int, str]:
+    def judge(self, probes: Mapping[int, Probe], only: int | None = None) -> dict[int, str]:
         """Return why each machine is refused, by rank. One that cannot be checked is trusted in the end."""
         first = probes[min(probes)]
         reasons = {}
-        for key, attempts in [*self.doubts.items()]:
+        for key, attempts in [each for each in self.doubts.items() if only in (None, int(each[0]))]:
             probe = probes.get(int(key), Probe())
             attempts.append(_log_ratios(probe, first))
             if _agree(probe, first):

@@ -6,6 +6,7 @@ from functools import reduce
 from operator import or_
 from typing import Any, NamedTuple
 
+from distsgd.algorithms.allreduce import AllReduce
 from distsgd.core import quotas
 from distsgd.core.quotas import Balance, Deal, Machine, Step
 from distsgd.core.survival import methods_in
@@ -17,6 +18,7 @@ from distsgd.own_loop.split.checking import Checks
 from distsgd.own_loop.split.debts import Debts
 from distsgd.own_loop.split.exactness import Inexact
 from distsgd.own_loop.split.polling import poll
+from distsgd.own_loop.split.probes import NO_WEIGHTS
 from distsgd.own_loop.split.settings import Settings
 from distsgd.own_loop.split.speed import Speed
 from distsgd.own_loop.split.terms import Cutting, Loss, Terms
@@ -45,6 +47,8 @@ class Report(NamedTuple):
     has_batch_norm: float
     mark: float = 0.0  # a checksum of its last step's first samples, if it has one
     has_probes: float = 0.0
+    has_worked: float = 0.0  # see `Speed`
+    may_be_led: float = 0.0
 
 
 @dataclass
@@ -66,6 +70,7 @@ class Agreed:
     has_batch_norm: bool = False  # that is not frozen
     is_forced: bool = False  # batches are cut although their loss speaks against it
     checks: Checks = field(default_factory=Checks)
+    is_led: bool = False  # the first machine gives orders. Otherwise all are in lockstep, and deal together
 
     def __post_init__(self) -> None:
         self.inexact = self.inexact or (0 if self.was_exact else int(Inexact.UNRECORDED))
@@ -105,6 +110,9 @@ class Dealer:
         self.batch_norms = BatchNorms(stepper.flat.model, terms.other_modules)
         terms.other_modules = ()  # the script may want to free them
         self.mark = 0
+        self.calls = 1  # of `share` in the last step
+        self.chosen_for: set[int] = set()  # the ranks whose links "auto" has measured
+        self.are_all_leadable = False  # at the last deal
         self.checker = Checker(stepper, settings.check)
         self._life: object = None
         self._announced: Deal | None = None
@@ -146,6 +154,24 @@ class Dealer:
         """Whether batches stay whole because their halves would be too small for BatchNorm."""
         is_small = 2 * self.terms.grain <= self.terms.shape.batch_size < 2 * LEAST_SAMPLES * self.terms.grain
         return self.agreed.has_batch_norm and is_small and self.settings.cut is None
+
+    @property
+    def has_probes(self) -> bool:
+        return self.terms.has_probes and not (self.terms.reads_ahead or self.terms.together)
+
+    @property
+    def may_be_led(self) -> bool:
+        """Whether a machine could follow the steps by their gradients, and get samples only when it is on time."""
+        terms = self.terms
+        method = self.stepper.method
+        is_exact = type(method.algorithm) is AllReduce and method.keeps_workers_equal
+        is_bound = self.settings.quotas or terms.reads_ahead or terms.together or self.stepper.reduction.sharded
+        return is_exact and terms.may_be_led and not is_bound
+
+    @property
+    def repeats_exactly(self) -> bool:
+        """Whether a step can begin again without a trace in the result."""
+        return self.terms.may_repeat and self.calls == 1
 
     @property
     def is_due(self) -> bool:
@@ -206,20 +232,15 @@ class Dealer:
         reports = self._without_wrong(self._reports())
         if self.stepper.worker.rank not in reports:
             return DRIFTED
-        agreed.inexact = reduce(or_, (int(each.inexact) for each in reports.values()))
-        agreed.inexact |= Inexact.OTHER_RESULT * agreed.checks.was_too_late
-        agreed.has_batch_norm = any(each.has_batch_norm for each in reports.values())
-        self._compare_marks([each.mark for each in reports.values() if each.mark])
-        if agreed.inexact & Inexact.OTHER_LOSS and agreed.cutting.loss != Loss.JOINT and not self.settings.cut:
-            agreed.cutting = Cutting(Loss.JOINT)
-            self._announcer.keep_whole(messages.OTHER_LOSS)
+        self.learn(reports)
+        self.are_all_leadable = all(each.may_be_led for each in reports.values())
         are_new = self._note_members(reports)
         self.met_at = self.stepper.worker.step if are_new else self.met_at
         machines = self._with_speeds(reports)
-        if agreed.cutting.loss == Loss.UNKNOWN and self._wants_to_cut(machines):
-            self._agree_on_cutting()
-        if self._spares_batch_norm and len(machines) > 1 and self._would_cut(machines):
-            self._announcer.keep_whole(messages.SMALL_FOR_BATCH_NORM)
+        if agreed.cutting.loss == Loss.UNKNOWN and self.wants_to_cut(machines):
+            rows = poll(self.stepper, self.terms.find_cutting()).values()
+            self.take_cutting(max(Cutting(*map(int, row)) for row in rows))
+        self.name_whole_batches(machines)
         if self.settings.quotas and len(machines) > 1 and self.step.dealt_units == 1:
             self._announcer.name_broken_quotas()
         reasons = {} if is_repeat or self.settings.quotas else self._useless(machines, reports)
@@ -242,10 +263,29 @@ class Dealer:
         if not (old and is_valid) or is_too_fine or best.seconds() < quotas.CLEAR * old.seconds(machines):
             agreed.deal = best
             self.changes += 1
-        if agreed.deal and agreed.deal is not self._announced and not agreed.is_guess:
+        self.announce()
+        return None
+
+    def learn(self, reports: dict[int, Report]) -> None:
+        """Note what the members have found out about their scripts."""
+        agreed = self.agreed
+        agreed.inexact = reduce(or_, (int(each.inexact) for each in reports.values()))
+        agreed.inexact |= Inexact.OTHER_RESULT * agreed.checks.was_too_late
+        agreed.has_batch_norm = any(each.has_batch_norm for each in reports.values())
+        self._compare_marks([each.mark for each in reports.values() if each.mark])
+        if agreed.inexact & Inexact.OTHER_LOSS and agreed.cutting.loss != Loss.JOINT and not self.settings.cut:
+            agreed.cutting = Cutting(Loss.JOINT)
+            self._announcer.keep_whole(messages.OTHER_LOSS)
+
+    def name_whole_batches(self, machines: list[Machine]) -> None:
+        if self._spares_batch_norm and len(machines) > 1 and self._would_cut(machines):
+            self._announcer.keep_whole(messages.SMALL_FOR_BATCH_NORM)
+
+    def announce(self) -> None:
+        agreed = self.agreed
+        if agreed.deal and agreed.deal != self._announced and not agreed.is_guess:
             self._announced = deal = agreed.deal
             self._announcer.announce(deal, agreed.cutting, agreed.has_batch_norm, self._joins_batches(deal))
-        return None
 
     def _without_wrong(self, reports: dict[int, Report]) -> dict[int, Report]:
         agreed = self.agreed
@@ -258,19 +298,28 @@ class Dealer:
         new = [rank for rank in added if reports[rank].is_new]
         return self.checker.is_due(self.agreed.checks, added, new, bool(reports[first].has_probes))
 
-    def _reports(self) -> dict[int, Report]:
+    def report(self) -> Report:
+        """Call this once for each deal."""
         stepper = self.stepper
+        speed = self.speed
         assert stepper.reduction.transport is not None
         life = stepper.reduction.transport.membership.name
         spent_s = sum(self.spent_s) / max(1, len(self.spent_s))
         is_new = life != self._life
         state = stepper.inner.lr, self.agreed.inexact, self.batch_norms.are_live, self.mark
-        has_probes = self.terms.has_probes and not (self.terms.reads_ahead or self.terms.together)
+        abilities = self.has_probes, speed.has_worked, self.may_be_led
         self.mark = 0
-        own = Report(*self.own[1:], self.speed.is_settled, is_new, spent_s, *state, has_probes)
         self._life = life
         self.spent_s = []
-        rows = poll(stepper, [*own, *self.checker.drift.sample()])
+        return Report(*self.own[1:], speed.is_settled, is_new, spent_s, *state, *abilities)
+
+    def _reports(self) -> dict[int, Report]:
+        """Reading weights waits for a GPU, so a machine that is alone sends zeros."""
+        stepper = self.stepper
+        own = self.report()
+        assert stepper.reduction.transport is not None
+        is_compared = self.settings.check and not stepper.reduction.transport.is_only_process
+        rows = poll(stepper, [*own, *(self.checker.drift.sample() if is_compared else NO_WEIGHTS)])
         self.checker.drift.note({rank: row[len(own) :] for rank, row in rows.items()})
         reports = {rank: Report(*row[: len(own)]) for rank, row in rows.items()}
         if not (stepper.method.shares_gradients or math.isclose(own.lr, reports[min(reports)].lr, rel_tol=1e-5)):
@@ -311,7 +360,7 @@ class Dealer:
         self.agreed.is_guess = not known and len(reports) > 1
         return machines
 
-    def _wants_to_cut(self, machines: list[Machine]) -> bool:
+    def wants_to_cut(self, machines: list[Machine]) -> bool:
         step = self.step
         best = Deal.best(machines, step)
         return bool(best.step.grain or self._joins_batches(best) or (step.grain and self.agreed.debts.owed))
@@ -320,9 +369,8 @@ class Dealer:
         is_cuttable = self.agreed.cutting.loss != Loss.JOINT and not self.terms.together
         return is_cuttable and Deal.best(machines, self.step._replace(grain=self.terms.grain)).step.grain > 0
 
-    def _agree_on_cutting(self) -> None:
+    def take_cutting(self, found: Cutting) -> None:
         agreed = self.agreed
-        found = max(Cutting(*map(int, row)) for row in poll(self.stepper, self.terms.find_cutting()).values())
         agreed.is_forced = found.loss == Loss.JOINT and bool(self.settings.cut)
         agreed.cutting = Cutting(Loss.MEAN) if agreed.is_forced else found
         if agreed.cutting.loss == Loss.JOINT:
@@ -366,3 +414,4 @@ class Dealer:
         if not before_s / DRIFT < now_s < before_s * DRIFT or (len(self.machines) == 1 and chooser.progress.link):
             choice.choose(chooser, self.machines, self.step, are_new=not before_s)
             self.agreed.chosen_for_s = now_s
+            self.chosen_for |= {each.rank for each in self.machines}

@@ -23,6 +23,8 @@ class Drift:
 
     def __init__(self, stepper: Stepper) -> None:
         self.stepper = stepper
+        narrowest = max(torch.finfo(each.dtype).eps for each in stepper.flat.parameters)
+        self._tolerance = max(ROUNDING, NARROW_STEPS * narrowest)
         self._drifted: set[int] = set()
         self._last_step: int | None = None  # at which this machine has drifted
 
@@ -32,8 +34,7 @@ class Drift:
 
     def note(self, samples: dict[int, list[float]]) -> None:
         first = samples[min(samples)]
-        narrowest = max(torch.finfo(each.dtype).eps for each in self.stepper.flat.parameters)
-        tolerance = max(ROUNDING, NARROW_STEPS * narrowest)
+        tolerance = self._tolerance
         is_sound = are_near(first, first, tolerance)  # NaN is not
         self._drifted = {rank for rank, each in samples.items() if is_sound and not are_near(each, first, tolerance)}
 
@@ -45,7 +46,12 @@ class Drift:
         worker = self.stepper.worker
         found = dict.fromkeys(self._drifted if self.stepper.method.keeps_workers_equal else (), "")
         if worker.rank in found:
-            is_again = self._last_step is not None and worker.step - self._last_step < CALM_STEPS
-            found[worker.rank] = AGAIN * is_again
-            self._last_step = worker.step
+            found[worker.rank] = self.own_problem()
         return found
+
+    def own_problem(self) -> str:
+        """Note that this machine has drifted."""
+        step = self.stepper.worker.step
+        is_again = self._last_step is not None and step - self._last_step < CALM_STEPS
+        self._last_step = step
+        return AGAIN * is_again

@@ -26,6 +26,7 @@ NO_QUOTAS = (
     "CANNOT KEEP THE QUOTAS, because a step cannot be split. So one machine does all the work. "
     "To deal out whole steps, leave out --method, or use --method split_local_sgd"
 )
+CANNOT_FOLLOW = "its link cannot carry one gradient in each step"
 LOSSES = {Loss.MEAN: "a mean over samples", Loss.TOKEN_MEAN: "a mean over tokens", Loss.SUM: "a sum"}
 
 
@@ -51,7 +52,7 @@ class Announcer:
         self._say_once(f"keeps each batch whole, because {why}. --set cut=true cuts it anyway")
 
     def announce(self, deal: Deal, cutting: Cutting, has_batch_norm: bool, joins_batches: bool) -> None:
-        quota = deal.quotas()[self.rank]
+        quota = deal.quotas().get(self.rank, 0.0)
         if abs(quota - self._quota) > NOTABLE or (quota == 1) != (self._quota == 1):
             self._quota = quota
             takes_turns = deal.step.units == 1 and max(deal.quotas().values()) < 1

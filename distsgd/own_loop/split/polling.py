@@ -24,6 +24,14 @@ def poll(stepper: Stepper, row: Sequence[float]) -> dict[int, list[float]]:
         return {rank: rows[rank].tolist() for rank in transport.local.common(rows, worker.everyone.ranks)}
 
 
+def inside(stepper: Stepper, row: Sequence[float]) -> list[float]:
+    """Return the sum over this machine's processes."""
+    assert stepper.reduction.transport is not None
+    with stepper.watch:
+        rows = stepper.reduction.transport.local.rows(torch.tensor([row], dtype=torch.float64, device="cpu"))
+    return rows.sum(0).tolist()
+
+
 def added_up(rows: dict[int, list[float]]) -> list[float]:
     return [*map(sum, zip(*rows.values(), strict=True))]
 

@@ -14,6 +14,7 @@ from distsgd.own_loop.flat_model import is_sharded, local
 PROJECTIONS = 64
 MOST_VALUES = 1024  # of each tensor's gradient
 SAMPLED_WEIGHTS = 16  # of the first and of the last tensor
+NO_WEIGHTS = (0.0,) * 2 * SAMPLED_WEIGHTS
 
 
 class Probe(NamedTuple):

@@ -27,7 +27,12 @@ def terms_of(shape: Shape, own: Shape, is_sharded: bool) -> Terms:
     require(not is_sharded, "--batch", "split", problem, "use --batch grow")
     shapes = [each._replace(batch_size=each.batch_size * each.accumulation, accumulation=1) for each in (shape, own)]
     return Terms(
-        shape=shapes[0], own=shapes[1], is_free=False, find_cutting=lambda: Cutting(Loss.MEAN), grain=own.accumulation
+        shape=shapes[0],
+        own=shapes[1],
+        is_free=False,
+        find_cutting=lambda: Cutting(Loss.MEAN),
+        may_be_led=False,
+        grain=own.accumulation,
     )
 
 

@@ -1,34 +1,27 @@
 """Counts what each step has cost, and the time that the machines have saved over the fastest one alone."""
 
-from dataclasses import dataclass, field
-from typing import Any
-
-from torch import Tensor
+from collections import deque
+from typing import Any, NamedTuple
 
 from distsgd.core import quotas
-from distsgd.core.quotas import Batch, Deal
+from distsgd.core.quotas import Deal
+from distsgd.own_loop.split.attempt import Attempt as Attempt
 from distsgd.own_loop.split.dealer import Dealer
 from distsgd.own_loop.split.exactness import Inexact
+from distsgd.own_loop.split.speed import Timer
 
 
-@dataclass
-class Attempt:
-    """What has been handed out for the running step."""
+class _Timed(NamedTuple):
+    """A step whose time a GPU may not have told yet."""
 
-    begun_s: float
-    owed: list[Batch]  # before it took some of that
-    busy_s: float = 0.0  # once it is complete
-    checked_means: int | None = None  # a script may call backward again after that
-    calls: int = 0  # of `share`
-    samples: int = 0  # of all machines
-    new_samples: int = 0  # the others make up for lost work, which saves no time
-    own_samples: int = 0
-    longest: int = 0  # the samples of this machine's busiest process
-    dealt: list[tuple[int, int, Batch]] = field(default_factory=list)  # each with its step and machine
-    losses: list[tuple[Tensor, float]] = field(default_factory=list)  # the script's own tensors, with their weights
-
-    def loss(self) -> float:
-        return float(sum(each * weight for each, weight in self.losses if weight))
+    timer: Timer
+    samples: int = 0  # of this machine's busiest process
+    is_cut: bool = False
+    is_trial: bool = False
+    is_unusual: bool = False
+    usual_steps: float = 0.0  # that it is worth
+    waited_s: float = 0.0
+    lost_part: float = 1.0  # of its time, which the machine alone would not have needed
 
 
 class Savings:
@@ -41,6 +34,9 @@ class Savings:
         self.partial: list[str] = []  # the script's values that have lacked the other machines' samples
         self._waited_s: tuple[float, float] | None = None  # for messages and for handovers, until the last step
         self._was_disturbed = False  # since the last step
+        self._timed: deque[_Timed] = deque()
+        self._sizes: set[int] = set()  # of this machine's steps so far
+        self._was_unusual = False
 
     def continue_from(self, saved_s: float) -> None:
         """A checkpoint or a handover also replaces the worker's counts of its waits. An undone step keeps them."""
@@ -49,26 +45,47 @@ class Savings:
         self.saved_s = saved_s
         self._was_disturbed = True
 
+    def count_in_vain(self, attempt: Attempt) -> None:
+        self._timed.append(_Timed(attempt.timer))
+
     def count(self, attempt: Attempt, deal: Deal) -> None:
         dealer = self.dealer
         worker = dealer.stepper.worker
-        computing_s = attempt.busy_s
-        if attempt.longest:
-            dealer.speed.note(computing_s / attempt.longest, is_cut=deal.step.grain > 0)
         waited_s = worker.breakdown.wait_s, worker.missed.time_s
         messages_s, handovers_s = (now - then for now, then in zip(waited_s, self._waited_s or waited_s, strict=True))
         self._waited_s = waited_s
         usual_steps = attempt.samples / deal.step.samples
         is_usual = not self._was_disturbed and worker.step != dealer.met_at + 1  # such waits do not come again
         self._was_disturbed = False
-        dealer.spent_s.append((computing_s + messages_s * is_usual) / usual_steps)
         dealer.batch_norms.note_pass()
         dealer.agreed.inexact |= int(dealer.inexact)
-        alone_s = computing_s
-        if len(dealer.machines) > 1 and not dealer.agreed.is_guess:
-            alone_s = usual_steps * quotas.alone_s(dealer.machines, deal.step)
-        self.saved_s += attempt.new_samples / attempt.samples * alone_s - computing_s - max(messages_s, handovers_s)
         self.samples += attempt.own_samples
+        self.saved_s -= max(messages_s, handovers_s)
+        new_part = attempt.new_samples / attempt.samples
+        is_shared = len(dealer.machines) > 1 and not dealer.agreed.is_guess
+        if is_shared:
+            self.saved_s += new_part * usual_steps * quotas.alone_s(dealer.machines, deal.step)
+        is_cut = deal.step.grain > 0 and not attempt.is_trial
+        how = is_cut, attempt.is_trial, self._is_unusual(attempt), usual_steps, messages_s * is_usual
+        self._timed.append(_Timed(attempt.timer, attempt.longest, *how, 1.0 if is_shared else 1 - new_part))
+        self.update()
+
+    def _is_unusual(self, attempt: Attempt) -> bool:
+        """A GPU may compile for a new size, and a loader's workers take time to start. Every second step counts."""
+        is_new = attempt.longest not in self._sizes or attempt.has_restarted_loader
+        self._sizes.add(attempt.longest)
+        self._was_unusual = is_new and not self._was_unusual
+        return self._was_unusual
+
+    def update(self) -> None:
+        """Count the steps whose times are known by now."""
+        while self._timed and (computing_s := self._timed[0].timer.seconds) is not None:
+            step = self._timed.popleft()
+            self.saved_s -= step.lost_part * computing_s
+            if step.samples:
+                self.dealer.speed.note(computing_s / step.samples, step.is_cut, step.is_trial, step.is_unusual)
+            if step.usual_steps:
+                self.dealer.spent_s.append((computing_s + step.waited_s) / step.usual_steps)
 
     def figures(self, deal: Deal | None, left_out: int = 0) -> dict[str, Any]:
         """`core/joined.py` explains them."""

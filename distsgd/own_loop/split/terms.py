@@ -37,6 +37,8 @@ class Terms:
     is_free: bool  # a step may have any number of passes. Otherwise each of the script's batches gets exactly one
     find_cutting: Callable[[], Cutting]
     may_repeat: bool = True  # a step, after a failure. Otherwise later steps make up the lost samples
+    may_add_passes: bool = True  # to a step that is free. Each has one backward pass, which only adds to the gradient
+    may_be_led: bool = True  # it can learn of its samples only when their step begins
     reads_ahead: bool = False  # the script computes a batch that it got before the step began
     has_probes: bool = False  # its adapter measures the pass that all machines repeat in a checking step
     needs_graph: bool = False  # the script reads gradients of its inputs

@@ -1,0 +1,41 @@
+"""Lets an added machine end an evaluation early. Its script then has false numbers, so it is muted as in a replay.
+
+A script that fails after that gets whole evaluations from its next start on.
+"""
+
+import atexit
+import sys
+from functools import cache
+from pathlib import Path
+
+from distsgd.core.joined import joined
+from distsgd.integrations.muting.stages import MUTING
+from distsgd.own_loop.participant.participant import Participant
+from distsgd.own_loop.watch import log
+
+MARKER = "whole-evaluations"  # in the launcher's folder
+FAILED = (
+    "distsgd: this added machine has ended an evaluation early, which may have caused that error. "
+    "From its next start on, it runs WHOLE EVALUATIONS"
+)
+
+
+def is_allowed() -> bool:
+    return MUTING.is_added and (launcher := joined()) is not None and not Path(launcher.folder, MARKER).exists()
+
+
+def note(participant: Participant) -> None:
+    """The script stays muted until the next `MUTING.follow`."""
+    _watch_exit()
+    MUTING.follow(participant, is_replay=True)
+
+
+@cache
+def _watch_exit() -> None:
+    def explain(marker: Path) -> None:
+        if isinstance(getattr(sys, "last_value", None), Exception):
+            marker.touch()
+            log.warning(FAILED)
+
+    if launcher := joined():
+        atexit.register(explain, Path(launcher.folder, MARKER))

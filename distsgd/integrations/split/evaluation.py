@@ -1,0 +1,114 @@
+"""Lets added machines compute parts of a framework's evaluation. The first machine still runs all of its code.
+
+It only leaves out a call of the model if another machine has made the same call, and nothing else has come of that.
+"""
+
+import zlib
+from collections.abc import Callable, Iterable, Mapping, Sized
+from typing import Any, TypeVar
+
+import torch
+from torch import Tensor, nn
+from torch.utils._pytree import tree_flatten, tree_leaves, tree_map_only, tree_unflatten
+
+from distsgd.core.torch_shortcuts import version
+from distsgd.own_loop import random_states
+from distsgd.own_loop.fingerprints import fingerprint
+from distsgd.own_loop.split.split import Split
+
+T = TypeVar("T")
+PLAIN = bool, int, float, str, type(None)
+
+
+class Evaluation:
+    """One of `count` batches. That is 0 if it is unknown, or if they cannot be shared."""
+
+    def __init__(self, split: Split, count: int) -> None:
+        self.split = split
+        self.is_added = not split.leads
+        self._results = split.results(count)
+        self._device = split.parameters[0].device
+        self._batch = -1
+        self._calls = 0  # in this batch
+        self._is_useful = True
+        self._forms: dict[int, tuple[list[Any], Any]] = {}  # of this machine's own results, by call
+
+    @property
+    def is_shared(self) -> bool:
+        return self._results.is_shared
+
+    @property
+    def is_done(self) -> bool:
+        """Whether an added machine has no more to do."""
+        is_needed = self._is_useful and self._batch + 1 < self._results.own.stop and not self.split.is_behind
+        return self.is_added and not is_needed
+
+    def begin_batch(self) -> bool:
+        """Return whether this machine must compute it."""
+        is_done = self.is_done
+        self._batch += 1
+        self._calls = 0
+        return not self.is_added or (self._batch in self._results.own and not is_done)
+
+    def result(self, compute: Callable[[], T], inputs: Any, objects: Iterable[object]) -> T:
+        """Return what `compute` makes of the `inputs`. It must not change the `objects`, or it is not shared."""
+        if not self.is_shared:
+            return compute()
+        self._calls += 1
+        if self.is_added:
+            return self._sent(compute, inputs, [*objects])
+        if self._batch not in self._results.own and (found := self._received(inputs)):
+            return found[0]  # type: ignore[no-any-return]
+        leaves, form = tree_flatten(result := compute())
+        self._forms[self._calls] = [getattr(each, "device", None) for each in leaves], form
+        return result
+
+    def _key(self, inputs: Any) -> tuple[int, int, int]:
+        marks = tree_map_only(Tensor, lambda each: (each.shape, fingerprint(each.detach())), _leaves_of(inputs))
+        return self._batch, self._calls, zlib.crc32(repr(marks).encode())
+
+    def _sent(self, compute: Callable[[], T], inputs: Any, objects: list[object]) -> T:
+        key = self._key(inputs)
+        before = self._traces(inputs, objects)
+        leaves, form = tree_flatten(result := compute())
+        is_plain = all(type(each) in (Tensor, *PLAIN) for each in leaves)
+        is_pure = is_plain and self._traces(inputs, objects) == before and not any(map(_has_hooks, objects))
+        self._is_useful &= is_pure and self._results.send(key, {"leaves": leaves, "form": str(form)})
+        return result
+
+    def _received(self, inputs: Any) -> list[Any]:
+        if self._calls not in self._forms or (found := self._results.arrived(self._key(inputs))) is None:
+            return []
+        devices, form = self._forms[self._calls]
+        if found["form"] != str(form):
+            return []
+        pairs = zip(found["leaves"], devices, strict=True)
+        return [tree_unflatten([each.to(device) if torch.is_tensor(each) else each for each, device in pairs], form)]
+
+    def _traces(self, inputs: Any, objects: list[object]) -> object:
+        """Return what a call with side effects would change, such as a loss that a layer keeps for later."""
+        members = [each for owner in objects for each in (*vars(owner).values(), *_buffers_of(owner))]
+        values = [*_leaves_of(inputs), *members]
+        return random_states.comparable(self._device), [*map(_trace_of, values)]
+
+
+def _leaves_of(inputs: Any) -> list[Any]:
+    """A tokenizer's batch is a mapping that torch does not know."""
+    leaves = tree_leaves(inputs)
+    return [leaf for each in leaves for leaf in (_leaves_of(dict(each)) if isinstance(each, Mapping) else [each])]
+
+
+def _buffers_of(owner: object) -> Iterable[Tensor]:
+    return owner.buffers(recurse=False) if isinstance(owner, nn.Module) else ()
+
+
+def _has_hooks(owner: object) -> bool:
+    return bool(getattr(owner, "_forward_hooks", None))
+
+
+def _trace_of(value: object) -> object:
+    if isinstance(value, Tensor):
+        return id(value), not value.is_inference() and version(value)
+    if type(value) in PLAIN:
+        return repr(value)
+    return id(value), isinstance(value, list | dict | set) and isinstance(value, Sized) and len(value)

@@ -1,0 +1,1 @@
+"""Times whole jobs under `distsgd start`, with evaluations and checkpoints, beside their scripts alone."""
