@@ -1,4 +1,4 @@
-"""Lets the members agree on a deal: before each step, or with local steps after each mean."""
+"""What a machine knows for dividing its steps, whether it takes orders, gives them, or is in lockstep."""
 
 import math
 from dataclasses import KW_ONLY, dataclass, field
@@ -7,29 +7,23 @@ from operator import or_
 from typing import Any, NamedTuple
 
 from distsgd.algorithms.allreduce import AllReduce
-from distsgd.core import quotas
 from distsgd.core.quotas import Balance, Deal, Machine, Step
 from distsgd.core.survival import methods_in
 from distsgd.own_loop.auto.chooser import Chooser
 from distsgd.own_loop.split import choice, messages
 from distsgd.own_loop.split.batch_norm import LEAST_SAMPLES, BatchNorms
-from distsgd.own_loop.split.checker import DRIFTED, Checker, checking_deal
+from distsgd.own_loop.split.checker import Checker
 from distsgd.own_loop.split.checking import Checks
 from distsgd.own_loop.split.debts import Debts
 from distsgd.own_loop.split.exactness import Inexact
-from distsgd.own_loop.split.polling import poll
-from distsgd.own_loop.split.probes import NO_WEIGHTS
 from distsgd.own_loop.split.settings import Settings
 from distsgd.own_loop.split.speed import Speed
 from distsgd.own_loop.split.terms import Cutting, Loss, Terms
 from distsgd.own_loop.stepper import Stepper
 from distsgd.own_loop.together import say
 
-UNTIMED = 3  # a machine that could not time itself begins as if it were so many times slower than the fastest
 USUAL_TURNS = 8  # of the local steps that "auto" would choose
-LONE_STEPS = 32  # between two deals of a machine that is alone
 PLAIN_WHEN_ALONE = choice.LOCAL, "local_sgd"
-DRIFT = 1.5  # "auto" chooses again once a step's computing time has changed so much
 
 
 class Report(NamedTuple):
@@ -93,7 +87,7 @@ class Agreed:
 
 
 class Dealer:
-    """One machine's side of that agreement. All its processes call `deal` together."""
+    """One machine's knowledge of that. Nothing here communicates."""
 
     def __init__(self, stepper: Stepper, terms: Terms, settings: Settings, chooser: Chooser | None) -> None:
         self.stepper = stepper
@@ -106,17 +100,15 @@ class Dealer:
         self.machines: list[Machine] = []  # with their latest speeds
         self.met_at = -1  # the completed steps when the members last changed
         self.changes = 0  # of the deal or the members
-        self.blames_link = False  # for the last machine that got no work
         self.batch_norms = BatchNorms(stepper.flat.model, terms.other_modules)
         terms.other_modules = ()  # the script may want to free them
         self.mark = 0
         self.calls = 1  # of `share` in the last step
         self.chosen_for: set[int] = set()  # the ranks whose links "auto" has measured
-        self.are_all_leadable = False  # at the last deal
         self.checker = Checker(stepper, settings.check)
-        self._life: object = None
+        self.life: object = None  # the name of this machine's membership at its last report
         self._announced: Deal | None = None
-        self._announcer = messages.Announcer(lambda text: say(stepper, text), stepper.worker.rank)
+        self.announcer = messages.Announcer(lambda text: say(stepper, text), stepper.worker.rank)
 
     @property
     def own(self) -> Machine:
@@ -174,15 +166,6 @@ class Dealer:
         return self.terms.may_repeat and self.calls == 1
 
     @property
-    def is_due(self) -> bool:
-        return self.agreed.deal is None or self.agreed.is_guess or self.agreed.checks.is_running or self._has_merged
-
-    @property
-    def _has_merged(self) -> bool:
-        period, overlap = self.rounds
-        return (self.stepper.worker.step - overlap) % period == 0
-
-    @property
     def is_exact(self) -> bool:
         return not self.inexact
 
@@ -213,59 +196,6 @@ class Dealer:
         parts = deal.parts([[0] * deal.step.batch_size] * deal.step.batches, self.stepper.worker.step)
         return any(len(own) > 1 for each in parts.values() for own in each)
 
-    def stays_alone(self) -> bool:
-        """Return whether this machine's only process can keep its deal without a poll. That takes milliseconds."""
-        stepper = self.stepper
-        transport = stepper.reduction.transport
-        assert transport is not None
-        is_settled = self.speed.is_settled and len(self.spent_s) < LONE_STEPS and not self.agreed.debts.owed
-        is_simple = transport.local.size == 1 and stepper.method.shares_gradients
-        if not (self.agreed.deal and is_settled and is_simple and self._life == transport.membership.name):
-            return False
-        if is_alone := self.agreed.arrivals == [*transport.membership.view.members] == [stepper.worker.rank]:
-            self.machines = [self.own]
-        return is_alone and not (self.chooser and not self.agreed.chosen_for_s)
-
-    def deal(self, is_repeat: bool = False) -> str | None:
-        """Return why this machine gets no work. The repeat of a step keeps all machines, and the method."""
-        agreed = self.agreed
-        reports = self._without_wrong(self._reports())
-        if self.stepper.worker.rank not in reports:
-            return DRIFTED
-        self.learn(reports)
-        self.are_all_leadable = all(each.may_be_led for each in reports.values())
-        are_new = self._note_members(reports)
-        self.met_at = self.stepper.worker.step if are_new else self.met_at
-        machines = self._with_speeds(reports)
-        if agreed.cutting.loss == Loss.UNKNOWN and self.wants_to_cut(machines):
-            rows = poll(self.stepper, self.terms.find_cutting()).values()
-            self.take_cutting(max(Cutting(*map(int, row)) for row in rows))
-        self.name_whole_batches(machines)
-        if self.settings.quotas and len(machines) > 1 and self.step.dealt_units == 1:
-            self._announcer.name_broken_quotas()
-        reasons = {} if is_repeat or self.settings.quotas else self._useless(machines, reports)
-        if why := reasons.get(self.stepper.worker.rank):
-            return why
-        self.machines = machines = [each for each in machines if each.rank not in reasons]
-        if self._must_check(reports):
-            step = self.step._replace(grain=0) if agreed.cutting.loss == Loss.UNKNOWN else self.step
-            agreed.deal = checking_deal(machines, step, self.terms.is_free)
-            self.changes += 1
-            return None
-        if self.chooser and not is_repeat and any(each.whole_s for each in reports.values()):
-            self._choose(self.chooser)
-        step = self.step._replace(turns=self.rounds[0])
-        best = Deal.best(machines, step._replace(grain=0) if agreed.cutting.loss == Loss.UNKNOWN else step)
-        old = agreed.deal
-        is_valid = old and not (are_new or reasons) and (old.step.grain or old.step.turns == step.turns)
-        is_valid = is_valid and old and all(math.isfinite(each.whole_s) for each in old.machines)
-        is_too_fine = old and old.step.grain and not 0 < step.grain <= old.step.grain  # BatchNorm was frozen before
-        if not (old and is_valid) or is_too_fine or best.seconds() < quotas.CLEAR * old.seconds(machines):
-            agreed.deal = best
-            self.changes += 1
-        self.announce()
-        return None
-
     def learn(self, reports: dict[int, Report]) -> None:
         """Note what the members have found out about their scripts."""
         agreed = self.agreed
@@ -275,28 +205,17 @@ class Dealer:
         self._compare_marks([each.mark for each in reports.values() if each.mark])
         if agreed.inexact & Inexact.OTHER_LOSS and agreed.cutting.loss != Loss.JOINT and not self.settings.cut:
             agreed.cutting = Cutting(Loss.JOINT)
-            self._announcer.keep_whole(messages.OTHER_LOSS)
+            self.announcer.keep_whole(messages.OTHER_LOSS)
 
     def name_whole_batches(self, machines: list[Machine]) -> None:
         if self._spares_batch_norm and len(machines) > 1 and self._would_cut(machines):
-            self._announcer.keep_whole(messages.SMALL_FOR_BATCH_NORM)
+            self.announcer.keep_whole(messages.SMALL_FOR_BATCH_NORM)
 
     def announce(self) -> None:
         agreed = self.agreed
         if agreed.deal and agreed.deal != self._announced and not agreed.is_guess:
             self._announced = deal = agreed.deal
-            self._announcer.announce(deal, agreed.cutting, agreed.has_batch_norm, self._joins_batches(deal))
-
-    def _without_wrong(self, reports: dict[int, Report]) -> dict[int, Report]:
-        agreed = self.agreed
-        agreed.checks.is_running &= agreed.deal is not None
-        leaving = self.checker.who_leaves(agreed.checks, reports)
-        return {rank: each for rank, each in reports.items() if rank not in leaving}
-
-    def _must_check(self, reports: dict[int, Report]) -> bool:
-        first, *added = (each.rank for each in self.machines)
-        new = [rank for rank in added if reports[rank].is_new]
-        return self.checker.is_due(self.agreed.checks, added, new, bool(reports[first].has_probes))
+            self.announcer.announce(deal, agreed.cutting, agreed.has_batch_norm, self._joins_batches(deal))
 
     def report(self) -> Report:
         """Call this once for each deal."""
@@ -305,60 +224,18 @@ class Dealer:
         assert stepper.reduction.transport is not None
         life = stepper.reduction.transport.membership.name
         spent_s = sum(self.spent_s) / max(1, len(self.spent_s))
-        is_new = life != self._life
+        is_new = life != self.life
         state = stepper.inner.lr, self.agreed.inexact, self.batch_norms.are_live, self.mark
         abilities = self.has_probes, speed.has_worked, self.may_be_led
         self.mark = 0
-        self._life = life
+        self.life = life
         self.spent_s = []
         return Report(*self.own[1:], speed.is_settled, is_new, spent_s, *state, *abilities)
-
-    def _reports(self) -> dict[int, Report]:
-        """Reading weights waits for a GPU, so a machine that is alone sends zeros."""
-        stepper = self.stepper
-        own = self.report()
-        assert stepper.reduction.transport is not None
-        is_compared = self.settings.check and not stepper.reduction.transport.is_only_process
-        rows = poll(stepper, [*own, *(self.checker.drift.sample() if is_compared else NO_WEIGHTS)])
-        self.checker.drift.note({rank: row[len(own) :] for rank, row in rows.items()})
-        reports = {rank: Report(*row[: len(own)]) for rank, row in rows.items()}
-        if not (stepper.method.shares_gradients or math.isclose(own.lr, reports[min(reports)].lr, rel_tol=1e-5)):
-            self._announcer.name_own_rate()
-        return reports
 
     def _compare_marks(self, marks: list[float]) -> None:
         if len({*marks}) < len(marks):
             self.agreed.inexact |= int(Inexact.SAME_SAMPLES)
-            self._announcer.name_same_samples()
-
-    def _note_members(self, reports: dict[int, Report]) -> bool:
-        """Return whether they have changed. Machines that resume together still have their unmerged steps."""
-        agreed = self.agreed
-        stayed = [rank for rank in agreed.arrivals if rank in reports and not (reports[rank].is_new and agreed.deal)]
-        agreed.debts.settle(stayed, self.stepper.worker.step - self.rounds[1] if self._has_merged else 0)
-        agreed.arrivals = stayed + [rank for rank in reports if rank not in stayed]
-        if agreed.deal and agreed.deal.ranks == sorted(stayed) == [*reports]:
-            return False
-        agreed.chosen_for_s = 0.0
-        agreed.balance = Balance()
-        agreed.earlier_waiting_s = agreed.waiting_s if len(reports) == len(stayed) + 1 > 2 else math.inf
-        agreed.waiting_s = math.inf
-        return True
-
-    def _with_speeds(self, reports: dict[int, Report]) -> list[Machine]:
-        """While nobody knows its speed, the first machine works alone."""
-        known = [each.whole_s for each in reports.values() if each.whole_s]
-        units = self.step.dealt_units / sum(each.processes for each in reports.values())
-        machines = []
-        for rank, each in reports.items():
-            guess_s = min(UNTIMED, max(1, units)) * min(known) if known else 1.0 if rank == min(reports) else math.inf
-            most_s = math.inf if each.is_settled else max(1, units) * min(known, default=math.inf)  # so it is timed
-            times = min(each.whole_s or guess_s, most_s), min(each.cut_s or guess_s, most_s)
-            if self.settings.quotas:
-                times = (min(known, default=1.0) * each.processes / self.settings.quota_of(rank),) * 2
-            machines.append(Machine(rank, int(each.processes), int(each.batch_size), *times))
-        self.agreed.is_guess = not known and len(reports) > 1
-        return machines
+            self.announcer.name_same_samples()
 
     def wants_to_cut(self, machines: list[Machine]) -> bool:
         step = self.step
@@ -374,44 +251,4 @@ class Dealer:
         agreed.is_forced = found.loss == Loss.JOINT and bool(self.settings.cut)
         agreed.cutting = Cutting(Loss.MEAN) if agreed.is_forced else found
         if agreed.cutting.loss == Loss.JOINT:
-            self._announcer.keep_whole(self.terms.why_whole)
-
-    def _useless(self, machines: list[Machine], reports: dict[int, Report]) -> dict[int, str]:
-        """A machine is judged once its speed is known, or if the steps leave nothing to time it with."""
-        agreed = self.agreed
-        if len(machines) == 1 or agreed.is_guess:
-            return {}
-        self.blames_link = False
-        reasons = quotas.useless(machines, self.step, owner=min(reports))
-        shares = Deal.best(machines, self.step).quotas()
-        if reasons := {rank: why for rank, why in reasons.items() if reports[rank].is_settled or not shares[rank]}:
-            return reasons
-        if agreed.checks.is_running:  # such a step is no faster than one alone
-            return {}
-        return self._too_costly(machines, reports[agreed.arrivals[0]].spent_s)
-
-    def _too_costly(self, machines: list[Machine], spent_s: float) -> dict[int, str]:
-        """Blame the newest machine if the steps take longer than before it came, or than on the owner alone."""
-        agreed = self.agreed
-        owner = min(machines)
-        newest = [rank for rank in agreed.arrivals if rank != owner.rank][-1]
-        before_s = Deal.best([each for each in machines if each.rank != newest], self.step).seconds()
-        without_s = min(quotas.alone_s([owner], self.step), (before_s + agreed.earlier_waiting_s) / quotas.CLEAR)
-        agreed.balance = balance = agreed.balance.after(self.rounds[0], spent_s / without_s)
-        usual_s = without_s * balance.cost / balance.steps
-        agreed.waiting_s = max(0.0, usual_s - Deal.best(machines, self.step).seconds())
-        if not balance.is_a_loss:
-            return {}
-        agreed.balance = Balance()
-        agreed.earlier_waiting_s = math.inf
-        agreed.chosen_for_s = 0.0
-        self.blames_link = True
-        return {newest: messages.slow_link(max(spent_s, usual_s), without_s, is_auto=self.chooser is not None)}
-
-    def _choose(self, chooser: Chooser) -> None:
-        before_s = self.agreed.chosen_for_s
-        now_s = Deal.best(self.machines, self.step).seconds()
-        if not before_s / DRIFT < now_s < before_s * DRIFT or (len(self.machines) == 1 and chooser.progress.link):
-            choice.choose(chooser, self.machines, self.step, are_new=not before_s)
-            self.agreed.chosen_for_s = now_s
-            self.chosen_for |= {each.rank for each in self.machines}
+            self.announcer.keep_whole(self.terms.why_whole)

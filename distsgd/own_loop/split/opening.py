@@ -12,6 +12,7 @@ from distsgd.own_loop.split.checking import REMEDY
 from distsgd.own_loop.split.dealer import Dealer
 from distsgd.own_loop.split.led.messages import Exit, Kind, Order
 from distsgd.own_loop.split.led.orders import Orders
+from distsgd.own_loop.split.lockstep import Lockstep
 from distsgd.own_loop.split.standby import Standby
 from distsgd.own_loop.steps import plain_arithmetic
 
@@ -27,6 +28,7 @@ class Opening:
         self.orders = orders
         self.dealer: Dealer = orders.dealer
         self._stepper = loop.stepper
+        self._lockstep = Lockstep(orders.dealer)
         self._standby = Standby(loop, on_standby)
 
     def needs_trial(self) -> bool:
@@ -60,7 +62,7 @@ class Opening:
     def open(self, total: int, is_repeat: bool) -> bool:
         """Return False if the step cannot begin yet. The machine must then pass the top of its loop again."""
         dealer = self.dealer
-        if not self.orders.are_given and dealer.stays_alone():
+        if not self.orders.are_given and self._lockstep.stays_alone():
             self._standby.publish(dealer.machines, dealer.step, total)
             return True
         with plain_arithmetic(self._stepper.flat.device), self._stepper.watch:
@@ -81,11 +83,11 @@ class Opening:
         if orders.are_given and (order := self._next_order(is_repeat)).kind != Kind.MEET:
             return order
         step = self.loop.worker.step
-        if why := self._deal(is_repeat) if dealer.is_due else None:
+        if why := self._deal(is_repeat) if self._lockstep.is_due else None:
             return Order(Kind.LEAVE, step, {"why": self._exit_for(why), "text": why})
         is_chosen = dealer.chooser is None or dealer.agreed.chosen_for_s > 0
         is_calm = len(dealer.machines) > 1 and not (is_repeat or dealer.agreed.checks.is_running)
-        if is_chosen and is_calm and dealer.are_all_leadable and dealer.may_be_led:
+        if is_chosen and is_calm and self._lockstep.are_all_leadable and dealer.may_be_led:
             orders.begin(known=[each.rank for each in dealer.machines])
             return self._agree(is_repeat)
         self.prepare_sums()
@@ -115,14 +117,14 @@ class Opening:
 
     def _deal(self, is_repeat: bool) -> str | None:
         try:
-            return self.dealer.deal(is_repeat)
+            return self._lockstep.deal(is_repeat)
         except WrongMachineError as error:
             self._refuse(str(error))
 
     def _exit_for(self, why: str) -> Exit:
         if why == DRIFTED:
             return Exit.DRIFTED
-        return Exit.COSTLY if self.dealer.blames_link else Exit.SLOW
+        return Exit.COSTLY if self._lockstep.blames_link else Exit.SLOW
 
     def _turn_away(self, order: Order) -> None:
         loop = self.loop
