@@ -10,8 +10,11 @@ import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from distsgd import moved as _moved
 from distsgd.entry_points import lacking as _lacking
 from distsgd.errors import ConfigError, DistsgdError, LoopError, RunFailedError
+
+_moved.install()
 
 __all__ = ["DistributedOptimizer", "Run", "run", "runs", "simulate"]
 __all__ += ["ConfigError", "DistsgdError", "LoopError", "RunFailedError"]
@@ -25,7 +28,7 @@ _MODULES = {
     "api.all_runs": ["runs"],
     "api.one_run": ["Run"],
     "api.starting": ["run", "simulate"],
-    "own_loop.optimizer": ["DistributedOptimizer"],
+    "participant.optimizer": ["DistributedOptimizer"],
     "runner.data.dataset": ["Dataset", "InMemory"],
     "runner.schedules": ["Span"],
 }
@@ -38,7 +41,7 @@ if TYPE_CHECKING:
     from distsgd.api.all_runs import runs
     from distsgd.api.one_run import Run
     from distsgd.api.starting import run, simulate
-    from distsgd.own_loop.optimizer import DistributedOptimizer
+    from distsgd.participant.optimizer import DistributedOptimizer
     from distsgd.runner.data.dataset import Dataset, InMemory
     from distsgd.runner.schedules import Span
 else:  # type checkers would accept any name if they saw `__getattr__`
@@ -46,7 +49,7 @@ else:  # type checkers would accept any name if they saw `__getattr__`
     def __getattr__(name: str) -> object:
         for module, names in _MODULES.items():
             if name in names:
-                if sys.platform == "win32" and module.startswith(("api.", "own_loop.")):
+                if sys.platform == "win32" and module.startswith(("api.", "participant.")):
                     raise ImportError("distsgd does not run on native Windows; install it under WSL 2")
                 if module.startswith("api.") and (message := _lacking(f"distsgd.{name}")):
                     raise ImportError(message)

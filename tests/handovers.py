@@ -11,7 +11,7 @@ from torch import nn
 
 from distsgd import DistributedOptimizer
 from distsgd.core.elastic import timing
-from distsgd.own_loop.flat_model import local
+from distsgd.own_loop.script.flat_model import local
 
 CPU = torch.device("cpu")
 WIDTHS = [256, 254] * 8 + [256]  # each layer nearly fills its pages, and FSDP2 pads none

@@ -32,8 +32,10 @@ MAY_IMPORT = {
 LIBRARY = {  # the packages of distsgd/ that work without the runner, and what else each may import
     "core": (),
     "own_loop": ("core",),
+    "split_batch": ("core", "own_loop"),
+    "participant": ("core", "own_loop", "split_batch"),
     "cli": ("core", "own_loop", "entry_points"),
-    "integrations": ("core", "own_loop", "transformers", "accelerate", "lightning"),
+    "integrations": ("core", "own_loop", "split_batch", "participant", "transformers", "accelerate", "lightning"),
 }
 ON_DEMAND = {"tls.py": "cryptography", "bucket.py": "obstore", "graph_files.py": "networkx"}
 """The one file of the library that may import each."""
@@ -156,10 +158,13 @@ def test_each_framework_is_imported_only_by_its_own_integration():
 
 
 def test_adapters_use_only_the_public_side_of_the_participant():
-    inside = r"own_loop\.(stepper|worker|steps|elastic\.membership|joined\.loop|participant\.(?!participant|terms))"
+    inside = r"own_loop\.(stepper|worker|steps|elastic\.membership|joined\.loop)"
+    inside += (
+        r"|distsgd\.participant\.(?!optimizer|participant|plan)|split\.(dealer|orders)|split_batch\.(led|lockstep)"
+    )
     for path in (ROOT / "distsgd/integrations").rglob("*.py"):
         assert not re.search(inside, path.read_text()), path
-    for path in [*(ROOT / "distsgd/integrations").rglob("*.py"), ROOT / "distsgd/own_loop/checkpoints.py"]:
+    for path in [*(ROOT / "distsgd/integrations").rglob("*.py"), ROOT / "distsgd/own_loop/storage/checkpoints.py"]:
         assert not re.search(
             r"(optimizer|optimizers\[\w+\]|participant|processes|_of\(\S*\))\._[a-z]", path.read_text()
         ), path

@@ -17,11 +17,11 @@ from timing.simulating import summary_of
 from typer.testing import CliRunner
 
 from distsgd.cli.main import parser
-from distsgd.own_loop.participant.building import FLAGS
-from distsgd.own_loop.split.settings import Settings
+from distsgd.participant.building import FLAGS
 from distsgd.runner import experiments, main
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.studies import catalogue
+from distsgd.split_batch.settings import Settings
 
 CODE = "".join(code for page in PAGES for code in blocks(r"\w*", page.read_text())).replace("\\\n", " ")
 NEEDS_MORE = re.compile(r"experiment=|dataset=(?!digits)|launcher\.|dry_run|=\w+:|=tune")

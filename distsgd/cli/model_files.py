@@ -17,7 +17,7 @@ AS_FILE = "fetch the trained weights with --output model.safetensors"
 
 
 class Model(NamedTuple):
-    """A model's weights, and `what` to tell the user about them. `own_loop/pretrained.py` explains `pretrained`."""
+    """A model's weights, and `what` to tell the user about them. `storage/pretrained.py` explains `pretrained`."""
 
     weights: State
     what: str

@@ -148,5 +148,5 @@ ADAPTERS: dict[str, Callable[[Any], None]] = {
     "lightning.pytorch.trainer.trainer": _lightning,
     "pytorch_lightning.trainer.trainer": _lightning,
     "deepspeed": _deepspeed,
-    "distsgd.own_loop.optimizer": _own_optimizer,
+    "distsgd.participant.optimizer": _own_optimizer,
 }

@@ -14,8 +14,8 @@ from torch.utils._pytree import tree_map_only
 
 from distsgd.errors import require
 from distsgd.integrations.patching import patched
-from distsgd.own_loop.fingerprints import fingerprint
-from distsgd.own_loop.wrappers import ignored_by_ddp
+from distsgd.own_loop.gradients.wrappers import ignored_by_ddp
+from distsgd.own_loop.script.fingerprints import fingerprint
 
 T = TypeVar("T")
 

@@ -12,8 +12,8 @@ from distsgd.integrations.patching import patched as patched
 from distsgd.integrations.patching import surround as surround
 from distsgd.integrations.patching import surround_all as surround_all
 from distsgd.own_loop.method import AUTO
-from distsgd.own_loop.optimizer import DistributedOptimizer, participant_of
-from distsgd.own_loop.participant.participant import Participant
+from distsgd.participant.optimizer import DistributedOptimizer, participant_of
+from distsgd.participant.participant import Participant
 
 
 def with_length(method: object, settings: Mapping[str, Any], steps: float | None) -> dict[str, Any]:

@@ -12,11 +12,11 @@ from typing import Any
 
 from distsgd.errors import ConfigError
 from distsgd.integrations.patching import patched
-from distsgd.own_loop import checkpoints
-from distsgd.own_loop.checkpoints import write
 from distsgd.own_loop.elastic.handover import plain_numbers
-from distsgd.own_loop.optimizer import DistributedOptimizer, participant_of
-from distsgd.own_loop.saving import KEY, shard_name
+from distsgd.own_loop.storage import checkpoints
+from distsgd.own_loop.storage.checkpoints import write
+from distsgd.own_loop.storage.saving import KEY, shard_name
+from distsgd.participant.optimizer import DistributedOptimizer, participant_of
 
 NAME = "distsgd_rank{}.pt"
 PATTERN = NAME.format("*")

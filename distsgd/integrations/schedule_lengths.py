@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 
-from distsgd.own_loop.watch import log
+from distsgd.own_loop.ranks.watch import log
 
 MOST_EPOCHS = 1000  # that are searched for the end of a function
 SLACK = 0.1  # of a schedule's length. Scripts round their numbers of steps in many ways

@@ -10,7 +10,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from distsgd.errors import ConfigError
-from distsgd.own_loop.watch import log
+from distsgd.own_loop.ranks.watch import log
 
 
 class Support(NamedTuple):

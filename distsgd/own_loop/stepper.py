@@ -19,17 +19,17 @@ from distsgd.algorithms.worker import Vector
 from distsgd.core.serialization import instances_in, state_of
 from distsgd.core.torch_shortcuts import version
 from distsgd.errors import LoopError
-from distsgd.own_loop.earlier_rule import continuing
-from distsgd.own_loop.fingerprints import checksum, same_bits
-from distsgd.own_loop.flat_model import local
+from distsgd.own_loop.data.shares import Shares
+from distsgd.own_loop.diagnosis.nans import Cause, sum_of
+from distsgd.own_loop.gradients.reduction import Reduction
+from distsgd.own_loop.gradients.wrappers import Wrappers
 from distsgd.own_loop.method import Method
-from distsgd.own_loop.nans import Cause, sum_of
-from distsgd.own_loop.reduction import Reduction
+from distsgd.own_loop.ranks.watch import NoWatch, Watch, log
 from distsgd.own_loop.registry import Registry
-from distsgd.own_loop.shares import Shares
-from distsgd.own_loop.watch import NoWatch, Watch, log
+from distsgd.own_loop.script.fingerprints import checksum, same_bits
+from distsgd.own_loop.script.flat_model import local
+from distsgd.own_loop.storage.earlier_rule import continuing
 from distsgd.own_loop.worker import Backward, LoopWorker
-from distsgd.own_loop.wrappers import Wrappers
 
 STEPPERS: "Registry[Stepper]" = Registry()
 PLAIN = {int, float, bool, str, type(None)}

@@ -11,15 +11,16 @@ from torch import Tensor
 
 from distsgd.algorithms.devices import widest
 from distsgd.errors import LoopError
-from distsgd.own_loop import checks, saving
-from distsgd.own_loop.audit import Audit
-from distsgd.own_loop.averaging import put_aside, put_back
-from distsgd.own_loop.closures import Closure
-from distsgd.own_loop.flat_model import local
-from distsgd.own_loop.parameters import Roster
+from distsgd.own_loop.diagnosis import checks
+from distsgd.own_loop.diagnosis.audit import Audit
+from distsgd.own_loop.diagnosis.warning import warn
+from distsgd.own_loop.gradients.uneven import Event
+from distsgd.own_loop.mean_model.averaging import put_aside, put_back
+from distsgd.own_loop.script.closures import Closure
+from distsgd.own_loop.script.flat_model import local
+from distsgd.own_loop.script.parameters import Roster
 from distsgd.own_loop.stepper import Stepper
-from distsgd.own_loop.uneven import Event
-from distsgd.own_loop.warning import warn
+from distsgd.own_loop.storage import saving
 
 CLIPS = (
     "skip() came before the backward pass, so that rank takes the step of the others, but your loop clips their "

@@ -25,11 +25,11 @@ from distsgd.core.serialization import instances_in
 from distsgd.core.vectors import as_it_is
 from distsgd.errors import ConfigError, LoopError
 from distsgd.own_loop.by_speed.loop import CommonSteps, Stopwatch, UsersLoop
-from distsgd.own_loop.inner import Inner
-from distsgd.own_loop.layout import Layout
+from distsgd.own_loop.diagnosis.nans import Cause, Nans, sum_of
 from distsgd.own_loop.method import Method
-from distsgd.own_loop.nans import Cause, Nans, sum_of
-from distsgd.own_loop.peers import AllPeers, Peers
+from distsgd.own_loop.ranks.layout import Layout
+from distsgd.own_loop.ranks.peers import AllPeers, Peers
+from distsgd.own_loop.script.inner import Inner
 
 S = TypeVar("S")
 

@@ -8,7 +8,7 @@ from torch import nn
 from torch.distributed.device_mesh import DeviceMesh
 from torch.optim import Optimizer
 
-from distsgd.own_loop.optimizer import DistributedOptimizer
+from distsgd.participant.optimizer import DistributedOptimizer
 
 WORKERS = 2
 OUTER_LR, OUTER_MOMENTUM = 0.7, 0.9

@@ -12,7 +12,7 @@ from torch.distributed.algorithms.model_averaging.averagers import PeriodicModel
 from torch.distributed.optim import PostLocalSGDOptimizer
 from torch.nn.parallel import DistributedDataParallel
 
-from distsgd.own_loop.optimizer import DistributedOptimizer
+from distsgd.participant.optimizer import DistributedOptimizer
 from peers import with_torchft
 from peers.loop import OUTER_LR, OUTER_MOMENTUM, WORKERS, Local, Loop, Row
 

@@ -25,7 +25,7 @@ KINDS = "trainer", "lightning", "accelerate", "plain"
 ENDS = KINDS[0], KINDS[-1]
 ALONE = "none"
 ROWS = {  # the added machines, the kinds of script, and the goals with Trainer or Lightning, and with the others
-    ALONE: (Added(count=0), KINDS, None),
+    ALONE: (Added(machines=0), KINDS, None),
     "equal": (Added(), KINDS, (1.75, 1.55)),
     "3 times slower": (Added(slower=3), KINDS, (1.2, 1.12)),
     "3 times slower, and comes at 75 %": (Added(slower=3, comes_at=0.75), KINDS, (0.98, 0.98)),
@@ -34,7 +34,7 @@ ROWS = {  # the added machines, the kinds of script, and the goals with Trainer 
     "equal, and needs 10 s for a checkpoint": (Added(disk_s=10), ENDS, (0.95, 0.95)),
     "equal, and sleeps three times for 8 s": (Added(trouble="sleeps"), ENDS, (0.95, 0.95)),
     "equal, and is killed every 15 s": (Added(trouble="is killed"), ENDS, (0.95, 0.95)),
-    "three equal ones": (Added(count=3), ENDS, None),
+    "three equal ones": (Added(machines=3), ENDS, None),
     "equal, and joins at 25 % over 100 Mbit/s with 60 ms": (Added(comes_at=0.25, is_far=True), ENDS, None),
 }
 HEAD = "| the added machine | Trainer | Lightning | Accelerate | plain | goal |\n|---|--:|--:|--:|--:|--:|"

@@ -28,7 +28,7 @@ LIFE_S = 15.0  # of a script that is killed again and again
 class Added(NamedTuple):
     """The added machines of a run."""
 
-    count: int = 1
+    machines: int = 1
     slower: int = 1
     comes_at: float = 0.0  # this part of the job
     disk_s: float = 0.0  # for each checkpoint
@@ -76,12 +76,12 @@ def measure(
     """Return the seconds from the first pass to the script's last line, and its results."""
     script = [sys.executable, str(SCRIPT), kind, str(epochs)]
     with contextlib.ExitStack() as stack:
-        networks: Any = stack.enter_context(far_apart(2, *SLOW_LINK)) if added.is_far else [None] * (1 + added.count)
+        networks: Any = stack.enter_context(far_apart(2, *SLOW_LINK)) if added.is_far else [None] * (1 + added.machines)
         place = f"tcp://{address(0) if added.is_far else '127.0.0.1'}:{reserved_port()}/run"
         machines: list[Machine] = []
         for rank, network in enumerate(networks):
             line = ["join" if rank else "start", place, "--method", "allreduce", "--restarts", "100", "--"]
-            words = [sys.executable, "-m", "distsgd.cli", *line, *script] if added.count else script
+            words = [sys.executable, "-m", "distsgd.cli", *line, *script] if added.machines else script
             pace = {"slower": added.slower, "disk_s": added.disk_s} if rank else {}
             machines.append(Machine(folder / f"machine-{rank}", words, pace, network))
             stack.callback(machines[-1].close)
@@ -91,7 +91,7 @@ def measure(
         first = machines[0]
         with contextlib.suppress(subprocess.TimeoutExpired):
             first.process.wait(EPOCH_S)
-    saved = re.search(r"saved (?:about )?(.*?)(?: compared|[.,;]|$)", first.output, re.MULTILINE)
+    saved = re.search(r"over the fastest machine alone: (.*)", first.output)
     return {
         "seconds": float(first.events("end")[-1][0]) - float(first.events("pass")[0][0]),
         "losses": [float(row[2]) for row in first.events("loss")],

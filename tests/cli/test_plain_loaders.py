@@ -7,7 +7,7 @@ import pytest
 from environments import python_with
 from test_split_adapters import EXACT, alone, assert_own_result
 
-from distsgd.own_loop.split.checking import FIRST_PAUSE
+from distsgd.split_batch.checks.checking import FIRST_PAUSE
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 PAIR = *EXACT, "--machines", "2", "--set", "quotas=[2,1]"

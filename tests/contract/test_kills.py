@@ -26,8 +26,8 @@ from distsgd import DistributedOptimizer
 from distsgd.core.elastic import timing
 from distsgd.core.elastic.connections import Connections
 from distsgd.core.files import read_json, write_json
-from distsgd.own_loop.fingerprints import checksum
-from distsgd.own_loop.flat_model import local
+from distsgd.own_loop.script.fingerprints import checksum
+from distsgd.own_loop.script.flat_model import local
 from distsgd.runner.runs.files import read_rows
 from distsgd.runner.training.components import Parts, assemble
 from distsgd.runner.training.elastic import train_elastically

@@ -19,7 +19,7 @@ from distsgd.core.elastic import spool
 from distsgd.core.elastic.rendezvous import is_dead
 from distsgd.core.network import sockets
 from distsgd.core.real import interfaces
-from distsgd.own_loop.idle_buckets import IdleBuckets
+from distsgd.own_loop.gradients.idle_buckets import IdleBuckets
 
 
 def test_windows_gets_one_sentence(monkeypatch):

@@ -24,10 +24,11 @@ from distsgd.core import torch_names
 from distsgd.core.real.interfaces import LOOPBACK
 from distsgd.core.torch_names import NEEDED
 from distsgd.integrations.supported import SUPPORTED
-from distsgd.own_loop.wrappers import ignored_by_ddp
+from distsgd.own_loop.gradients.wrappers import ignored_by_ddp
 
 ROOT = Path(__file__).parents[2]
-FOLDERS = "distsgd/core distsgd/own_loop distsgd/integrations distsgd/api algorithms models runner"
+FOLDERS = "distsgd/core distsgd/own_loop distsgd/split_batch distsgd/participant distsgd/integrations distsgd/api"
+FOLDERS += " algorithms models runner"
 PRIVATE = re.compile(r"_[A-Za-z]\w*|__dynamo\w+")
 OPTIONAL = {  # the code has a fallback for these, or only recognizes them. An owner has the name, or its source does
     "torch": "_fused_sgd_ _foreach_mul_ _dynamo _inductor",

@@ -13,7 +13,7 @@ from torch import nn
 from distsgd import DistributedOptimizer
 from distsgd.algorithms.compression.pieces import Room
 from distsgd.algorithms.compression.sparsification import FEW_PLACES, random_places
-from distsgd.own_loop.fingerprints import fingerprint
+from distsgd.own_loop.script.fingerprints import fingerprint
 
 pytestmark = [pytest.mark.needs("stand_in"), pytest.mark.multiproc, pytest.mark.slow]
 gate = partial(pytest.param, marks=pytest.mark.gate)

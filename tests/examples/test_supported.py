@@ -11,7 +11,7 @@ from refusals import refused
 
 from distsgd.integrations import supported
 from distsgd.integrations.supported import SUPPORTED
-from distsgd.own_loop.checks import check_same
+from distsgd.own_loop.diagnosis.checks import check_same
 
 ROOT = Path(__file__).parents[2]
 OPTIONAL = "_drop_last _sampler _iterator _milestones _on_before_batch_transfer"  # they have a fallback, or are torch's

@@ -19,7 +19,7 @@ from torch import nn
 from distsgd.core.elastic import soundness, timing
 from distsgd.core.elastic.guard import Guard
 from distsgd.core.elastic.settings import PeerSettings
-from distsgd.own_loop.flat_model import local
+from distsgd.own_loop.script.flat_model import local
 
 METHODS = [
     ("diloco", {"period": 2}),

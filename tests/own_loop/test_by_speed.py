@@ -20,8 +20,8 @@ from distsgd.algorithms.pace import Loop
 from distsgd.core.elastic import timing
 from distsgd.core.elastic.peers import PresentPeers
 from distsgd.errors import LoopError
-from distsgd.own_loop.averaging import own_weights
 from distsgd.own_loop.by_speed.loop import CommonSteps
+from distsgd.own_loop.mean_model.averaging import own_weights
 from distsgd.runner.configuration.factories import make_model
 from distsgd.runner.training.components import assemble
 from distsgd.runner.training.simulation import Simulation

@@ -13,9 +13,9 @@ from torch.testing import assert_close
 
 from distsgd.algorithms.compression import pieces
 from distsgd.errors import LoopError
-from distsgd.own_loop import fingerprints
-from distsgd.own_loop.fingerprints import fingerprint
-from distsgd.own_loop.flat_model import best_offset
+from distsgd.own_loop.script import fingerprints
+from distsgd.own_loop.script.fingerprints import fingerprint
+from distsgd.own_loop.script.flat_model import best_offset
 
 CHANGES = {
     "added or unfrozen": lambda model, group: group.extend(model.append(nn.Linear(1, 1))[-1].parameters()),

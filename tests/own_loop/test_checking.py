@@ -6,9 +6,9 @@ from functools import partial
 
 import pytest
 
-from distsgd.own_loop.split.checking import MOST_ATTEMPTS, Checks
-from distsgd.own_loop.split.past import Past
-from distsgd.own_loop.split.probes import PROJECTIONS, Probe
+from distsgd.split_batch.checks.checking import MOST_ATTEMPTS, Checks
+from distsgd.split_batch.checks.past import Past
+from distsgd.split_batch.checks.probes import PROJECTIONS, Probe
 
 
 def verdict(seed, noise=0.0, factor=1.0, **kind):

@@ -12,7 +12,8 @@ from torch import nn
 from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.errors import LoopError
-from distsgd.own_loop import nans, watch
+from distsgd.own_loop.diagnosis import nans
+from distsgd.own_loop.ranks import watch
 
 
 def whole_script(method):

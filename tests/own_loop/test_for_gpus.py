@@ -10,8 +10,9 @@ import torch.distributed as dist
 from loops import on_ranks, train, wrapped
 
 from distsgd.core.real import interfaces
-from distsgd.own_loop import gloo_interface, nans
-from distsgd.own_loop.layout import Layout
+from distsgd.own_loop.diagnosis import nans
+from distsgd.own_loop.ranks import gloo_interface
+from distsgd.own_loop.ranks.layout import Layout
 from distsgd.own_loop.steps import plain_arithmetic
 
 GPU = torch.device("cuda", 2)

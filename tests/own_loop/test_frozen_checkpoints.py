@@ -11,10 +11,10 @@ from torch import nn
 import distsgd
 from distsgd.core.weights_file import can_hold
 from distsgd.errors import ConfigError
-from distsgd.own_loop import pretrained
-from distsgd.own_loop.checks import check_same
+from distsgd.own_loop.diagnosis.checks import check_same
 from distsgd.own_loop.elastic.checks import MOST_GROUPS, not_handed_over
-from distsgd.own_loop.fingerprints import checksum, fingerprint
+from distsgd.own_loop.script.fingerprints import checksum, fingerprint
+from distsgd.own_loop.storage import pretrained
 
 
 class Quantized(nn.Linear):

@@ -33,8 +33,8 @@ from distsgd.core.meeting import bucket
 from distsgd.core.meeting.bucket import Bucket
 from distsgd.core.network import dialling
 from distsgd.errors import LoopError
-from distsgd.own_loop.bucket_saves import BucketSaves
 from distsgd.own_loop.elastic import membership
+from distsgd.own_loop.storage.bucket_saves import BucketSaves
 
 NEVER = 10**9
 
@@ -182,7 +182,7 @@ def test_the_training_goes_on_during_uploads_and_the_newest_of_each_folder_follo
 
 EXITS_DURING_AN_UPLOAD = """
 import sys, time, torch, distsgd
-from distsgd.own_loop.bucket_saves import BucketSaves
+from distsgd.own_loop.storage.bucket_saves import BucketSaves
 write = BucketSaves.write_pieces
 BucketSaves.write_pieces = lambda *arguments: (time.sleep(1), write(*arguments))
 model = torch.nn.Linear(2, 2)

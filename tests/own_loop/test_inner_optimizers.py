@@ -15,7 +15,7 @@ from torch.nn.parallel import DistributedDataParallel
 
 from distsgd import DistributedOptimizer
 from distsgd.errors import LoopError
-from distsgd.own_loop.probe import Behaviour, behaviour_of
+from distsgd.own_loop.script.probe import Behaviour, behaviour_of
 
 
 def other_random_states():

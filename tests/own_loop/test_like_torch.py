@@ -18,7 +18,7 @@ from torch.utils.checkpoint import checkpoint
 from distsgd import DistributedOptimizer
 from distsgd.algorithms.local_sgd import LocalSGD
 from distsgd.algorithms.stepwise import Stepwise
-from distsgd.own_loop.averaging import own_weights
+from distsgd.own_loop.mean_model.averaging import own_weights
 
 
 class Awkward(nn.Module):
@@ -277,7 +277,7 @@ def test_models_that_are_equal_are_not_sent_to_average_them():
         model, optimizer = wrapped(method, **settings)
         train(model, optimizer, 16)
         x = own_weights(optimizer._participant._stepper).x.clone()  # after a round, sparseloco's model looks ahead
-        with mock.patch("distsgd.own_loop.peers.AllPeers.mean", side_effect=AssertionError):
+        with mock.patch("distsgd.own_loop.ranks.peers.AllPeers.mean", side_effect=AssertionError):
             with optimizer.averaged():
                 assert torch.equal(vector(model), (x + x + x) / 3)
             train(model, optimizer, range(16, 19))

@@ -2,9 +2,9 @@
 
 import pytest
 
-from distsgd.own_loop.earlier_rule import comparable
 from distsgd.own_loop.method import make_method
-from distsgd.own_loop.new_settings import described_like
+from distsgd.own_loop.storage.earlier_rule import comparable
+from distsgd.own_loop.storage.new_settings import described_like
 
 
 @pytest.mark.parametrize(("name", "key"), [("dpsgd", "in_turns"), ("diloco", "by_speed")])

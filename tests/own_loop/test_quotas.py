@@ -5,10 +5,10 @@ import itertools
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from distsgd.core.quotas import Balance, Deal, Machine, Step, apportion, useless
-from distsgd.own_loop.split.shape import Shape
-from distsgd.own_loop.split.terms import Cutting, Terms
-from distsgd.own_loop.split.work import Work
+from distsgd.split_batch.options import Cutting, StepOptions
+from distsgd.split_batch.quotas import Balance, Deal, Machine, Step, apportion, useless
+from distsgd.split_batch.shape import Shape
+from distsgd.split_batch.work import Work
 
 QUICK = settings(max_examples=60, derandomize=True, deadline=None)
 COSTS = st.floats(0.01, 1)
@@ -80,7 +80,7 @@ def test_a_machines_processes_get_passes_of_one_size(rows, last):
     machines = [Machine(rank, *row) for rank, row in enumerate(rows)]
     batches = [[*range(8)], [*range(8, 16)], [*range(16, 16 + last)]]
     shape = Shape(None, 8, 3, 1)
-    terms = Terms(shape=shape, own=shape, is_free=True, find_cutting=Cutting)
+    terms = StepOptions(shape=shape, own=shape, is_free=True, find_cutting=Cutting)
     computed = []
     for parts in Deal.best(machines, Step(3, 8, grain=1, is_even=True)).parts(batches, 0).values():
         works = [Work.of(parts, process, batches, 0, terms) for process in range(len(parts))]

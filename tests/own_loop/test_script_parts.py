@@ -28,9 +28,9 @@ from distsgd.integrations.elastic.best_files import in_other_starts
 from distsgd.integrations.schedule_lengths import check_ends, likely_length
 from distsgd.integrations.script_loop.earlier_files import keeping
 from distsgd.own_loop.elastic.side_state import SideState
-from distsgd.own_loop.optimizer import participant_of
-from distsgd.own_loop.participant.randomness import Randomness
-from distsgd.own_loop.participant.terms import Plan
+from distsgd.participant.optimizer import participant_of
+from distsgd.participant.plan import Plan
+from distsgd.participant.randomness import Randomness
 
 
 def test_only_a_counter_with_a_usual_name_and_the_expected_value_is_set():

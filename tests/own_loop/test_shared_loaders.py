@@ -11,7 +11,7 @@ from torch.utils.data import DataLoader, IterableDataset, WeightedRandomSampler
 from distsgd.integrations.elastic import sources
 from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.elastic.team import Team
-from distsgd.own_loop.shares import Shares
+from distsgd.own_loop.data.shares import Shares
 
 
 class Shuffled(list):

@@ -11,8 +11,8 @@ from refusals import refused
 from torch.utils.data import DataLoader
 
 from distsgd import DistributedOptimizer
-from distsgd.own_loop.sampler import SharedSampler
-from distsgd.own_loop.shares import Shares
+from distsgd.own_loop.data.sampler import SharedSampler
+from distsgd.own_loop.data.shares import Shares
 
 
 class Worker:

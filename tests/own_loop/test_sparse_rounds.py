@@ -12,8 +12,8 @@ from loops import network, of_all, on_ranks, stored, train, vector, wrapped
 
 from distsgd.algorithms.blocks import Blocks
 from distsgd.algorithms.sparseloco import RELEASED
-from distsgd.own_loop import short_runs
-from distsgd.own_loop.watch import log
+from distsgd.own_loop.diagnosis import short_runs
+from distsgd.own_loop.ranks.watch import log
 
 
 @on_ranks(2)

@@ -15,12 +15,12 @@ from torch.nn.functional import (
     normalize,
 )
 
-from distsgd.own_loop.split.activations import release
-from distsgd.own_loop.split.gradient_check import Measured, best_way
-from distsgd.own_loop.split.looks import Looks
-from distsgd.own_loop.split.loss_graph import by_its_graph
-from distsgd.own_loop.split.losses import by_trying, tokens_of, weights_by_way
-from distsgd.own_loop.split.terms import Cutting, Loss
+from distsgd.split_batch.cutting.activations import release
+from distsgd.split_batch.cutting.gradient_check import Measured, best_way
+from distsgd.split_batch.cutting.looks import Looks
+from distsgd.split_batch.cutting.loss_graph import by_its_graph
+from distsgd.split_batch.cutting.losses import by_trying, tokens_of, weights_by_way
+from distsgd.split_batch.options import Cutting, Loss
 
 
 def diagonal(scores):

@@ -9,11 +9,11 @@ from memory.worker_life import WIDTHS, adamw, network, phases
 from rank_pool import run_processes
 
 from distsgd import DistributedOptimizer
-from distsgd.own_loop.optimizer import participant_of
-from distsgd.own_loop.participant.terms import Plan
-from distsgd.own_loop.split.settings import Settings
-from distsgd.own_loop.split.shape import Shape
-from distsgd.own_loop.split.terms import Cutting, Terms
+from distsgd.participant.optimizer import participant_of
+from distsgd.participant.plan import Plan
+from distsgd.split_batch.options import Cutting, StepOptions
+from distsgd.split_batch.settings import Settings
+from distsgd.split_batch.shape import Shape
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 SHAPE = Shape(None, 1, 4, 1)
@@ -24,7 +24,7 @@ def train(folder, settings):
     model = network()
     optimizer = DistributedOptimizer(adamw(model), model, elastic=folder, timeout_s=120, **settings)
     participant = participant_of(optimizer)
-    split = participant.split(Terms(shape=SHAPE, own=SHAPE, is_free=True, find_cutting=Cutting), Settings([3, 1]))
+    split = participant.split(StepOptions(shape=SHAPE, own=SHAPE, is_free=True, find_cutting=Cutting), Settings([3, 1]))
     participant.begin(Plan(total=STEPS))
     for _ in range(STEPS):
         participant.begin_step()

@@ -20,7 +20,7 @@ from distsgd.core.elastic import seats
 from distsgd.core.joined import GROW, SPLIT, Joined
 from distsgd.core.meeting.folder import Folder
 from distsgd.errors import ConfigError
-from distsgd.own_loop.optimizer import participant_of
+from distsgd.participant.optimizer import participant_of
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 PATIENCE_S = 150

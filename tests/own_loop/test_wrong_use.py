@@ -21,9 +21,9 @@ from distsgd.algorithms.sgp import SGP
 from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.topologies import ring
 from distsgd.errors import LoopError
-from distsgd.own_loop import watch
-from distsgd.own_loop.checks import differences
+from distsgd.own_loop.diagnosis.checks import differences
 from distsgd.own_loop.method import make_method
+from distsgd.own_loop.ranks import watch
 
 
 def impatient():

@@ -4,9 +4,9 @@ import torch
 from scenarios import METHODS
 
 from distsgd import DistributedOptimizer
-from distsgd.own_loop.fingerprints import checksum
-from distsgd.own_loop.optimizer import participant_of
-from distsgd.own_loop.participant.terms import Plan, Turn
+from distsgd.own_loop.script.fingerprints import checksum
+from distsgd.participant.optimizer import participant_of
+from distsgd.participant.plan import Plan, Turn
 
 EVALUATE_EVERY = 7
 

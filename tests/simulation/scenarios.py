@@ -25,8 +25,8 @@ from virtual_world import Process, World
 
 from distsgd import DistributedOptimizer
 from distsgd.core.environment import Environment, env
-from distsgd.own_loop.averaging import own_weights
-from distsgd.own_loop.fingerprints import checksum
+from distsgd.own_loop.mean_model.averaging import own_weights
+from distsgd.own_loop.script.fingerprints import checksum
 
 PERIOD, SAVE_EVERY, TIMEOUT_S = 2, 10, 300
 LARGE, PIECE_BYTES = 10_000, 3000  # values of a model that takes many pieces
@@ -276,7 +276,7 @@ def installed(network):
         "core.elastic.rendezvous._pid_space": lambda: None,
         "core.meeting.blobs.UNDER_WAY": 1,  # the place's link is not shared here
         "own_loop.elastic.place.store_at": lambda *_: Store(network),
-        "own_loop.checkpoints.os.fsync": lambda _: None,
+        "own_loop.storage.checkpoints.os.fsync": lambda _: None,
     }
     with ExitStack() as stack:
         for name, value in replaced.items():

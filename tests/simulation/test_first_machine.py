@@ -9,10 +9,10 @@ from test_split_batch import TWO, Run
 from test_undone_fixes import undone
 
 from distsgd import ConfigError
-from distsgd.core import quotas
 from distsgd.core.elastic.membership import Membership
 from distsgd.own_loop.elastic.ownership import Ownership
-from distsgd.own_loop.participant.at_place import AtPlace
+from distsgd.participant.at_place import AtPlace
+from distsgd.split_batch import quotas
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 STEPS = 30
@@ -23,7 +23,7 @@ LONGEST_WAIT_S = 60
 class Job(Run):
     """A training whose added machines each have a bad habit."""
 
-    def __init__(self, seed, habit=None):
+    def __init__(self, seed, habit=None, may_be_led=True):
         draw = random.Random(seed)
         workers = draw.randint(2, 3)
         self.habits = {rank: (habit or draw.choice(HABITS), draw.randint(3, 20)) for rank in range(1, workers)}
@@ -34,7 +34,8 @@ class Job(Run):
             if name in kinds
         ]
         speeds = [1, *(0.02 if name == "is much faster" else 1 for name, _ in self.habits.values())]
-        super().__init__(replace(TWO, seed=seed, workers=workers, steps=STEPS, faults=faults), lambda x, _: speeds[x])
+        scenario = replace(TWO, seed=seed, workers=workers, steps=STEPS, faults=faults)
+        super().__init__(scenario, lambda rank, _: speeds[rank], may_be_led=may_be_led)
 
     def ends_here(self, participant):
         habit = self.habits.get(participant.rank)
@@ -64,9 +65,10 @@ def away(seed, seconds):
 
 
 @pytest.mark.slow_after_first
+@pytest.mark.parametrize("may_be_led", [True, False], ids=["led", "lockstep"])
 @pytest.mark.parametrize("seed", range(20))
-def test_the_first_machine_takes_every_step_whatever_the_others_do(seed):
-    Job(seed).check()
+def test_the_first_machine_takes_every_step_whatever_the_others_do(seed, may_be_led):
+    Job(seed, may_be_led=may_be_led).check()
 
 
 @pytest.mark.slow
@@ -95,10 +97,10 @@ def test_the_next_machine_takes_over_from_a_lost_first_one_and_hands_back(seed):
         ("is much faster", (quotas, "useless", " if rank != owner}", "}")),
     ],
 )
-def test_a_seed_fails_without_its_fix(habit, fix):
-    Job(1, habit).check()
+def test_in_lockstep_a_seed_fails_without_its_fix(habit, fix):
+    Job(1, habit, may_be_led=False).check()
     with undone(*fix), pytest.raises(AssertionError):
-        Job(1, habit).check()
+        Job(1, habit, may_be_led=False).check()
 
 
 @pytest.mark.slow

@@ -10,7 +10,7 @@ from scenarios import METHODS, Fault, Scenario, simulate
 from test_long_runs import ended_well, said
 
 from distsgd.core.elastic import rendezvous
-from distsgd.own_loop.fingerprints import checksum
+from distsgd.own_loop.script.fingerprints import checksum
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 

@@ -11,8 +11,8 @@ from test_undone_fixes import undone
 
 from distsgd.own_loop.elastic.membership import ElasticLoop
 from distsgd.own_loop.elastic.side_state import SideState
-from distsgd.own_loop.fingerprints import checksum
-from distsgd.own_loop.participant.at_place import AtPlace
+from distsgd.own_loop.script.fingerprints import checksum
+from distsgd.participant.at_place import AtPlace
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 THREE = Scenario(1, 3, "local_sgd", steps=20, timeout_s=40)

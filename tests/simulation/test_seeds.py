@@ -38,9 +38,13 @@ def test_a_seed_replays_exactly_in_another_process(seed):
 
 
 def test_the_code_for_failures_has_no_other_clock_or_threads():
-    others = "core/faults core/meeting/store core/meeting/liveness own_loop/uploads"
+    others = "core/faults core/meeting/store core/meeting/liveness own_loop/storage/uploads"
     others += " runner/launchers/gate runner/launchers/roll_call"
-    for file in [*LIBRARY.glob("*/elastic/*.py"), *(LIBRARY / f"{name}.py" for name in others.split())]:
+    for file in [
+        *LIBRARY.glob("*/elastic/*.py"),
+        *LIBRARY.glob("split_batch/led/*.py"),
+        *(LIBRARY / f"{name}.py" for name in others.split()),
+    ]:
         nodes = [*ast.walk(ast.parse(file.read_text()))]
         imports = [node for node in nodes if isinstance(node, ast.Import | ast.ImportFrom)]
         imported = {alias.name for node in imports for alias in node.names}

@@ -11,14 +11,14 @@ from test_undone_fixes import undone
 
 from distsgd import DistributedOptimizer
 from distsgd.cli.screen import time_saved
-from distsgd.own_loop.fingerprints import checksum
-from distsgd.own_loop.optimizer import participant_of
-from distsgd.own_loop.participant.terms import Plan, Turn
-from distsgd.own_loop.split.debts import Debts
-from distsgd.own_loop.split.settings import Settings
-from distsgd.own_loop.split.shape import Shape
-from distsgd.own_loop.split.split import Split
-from distsgd.own_loop.split.terms import Cutting, Loss, Terms
+from distsgd.own_loop.script.fingerprints import checksum
+from distsgd.participant.optimizer import participant_of
+from distsgd.participant.plan import Plan, Turn
+from distsgd.split_batch.debts import Debts
+from distsgd.split_batch.options import Cutting, Loss, StepOptions
+from distsgd.split_batch.settings import Settings
+from distsgd.split_batch.shape import Shape
+from distsgd.split_batch.split import Split
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 SHAPE = Shape(None, batch_size=3, accumulation=4, processes=1)
@@ -28,19 +28,34 @@ TWO = Scenario(1, 2, "allreduce", steps=40, step_s=4.0, delay_s=0.001, bandwidth
 class Run:
     """A training with one weight for each sample, which only that sample moves, and a last weight that all move."""
 
-    def __init__(self, scenario, slower=lambda rank, step: 1, shape=SHAPE, loss=Loss.MEAN, is_free=True, replay_s=0):
+    def __init__(
+        self,
+        scenario,
+        slower=lambda rank, step: 1,
+        shape=SHAPE,
+        loss=Loss.MEAN,
+        is_free=True,
+        replay_s=0,
+        may_be_led=True,
+    ):
         self.replay_s = replay_s
         self.scenario = scenario
         self.slower = slower
-        self.terms = Terms(shape=shape, own=shape, is_free=is_free, find_cutting=lambda: Cutting(loss))
+        self.options = StepOptions(
+            shape=shape, own=shape, is_free=is_free, may_be_led=may_be_led, find_cutting=lambda: Cutting(loss)
+        )
         self.samples = scenario.steps * shape.samples
         self.times = {}  # at which each step has first ended
         self.owners = defaultdict(set)  # of each step: the machines that have taken it as the owner of the job
+        self.ends_s = {}  # by rank
         self.accounts = {}  # each machine's last state
         self.training = simulate(scenario, self._script)
         self.log = "\n".join(self.training.world.log)
         rule = self.training.broken_rule()
         assert rule is None, f"{rule}\n{self.log}"
+
+    def after_step(self, participant, split, sleep):
+        """The place of evaluations and checkpoints."""
 
     def ends_here(self, participant):
         return False
@@ -66,14 +81,14 @@ class Run:
         return weights, torch.optim.SGD([weights], 0.1, momentum=0.5)
 
     def _batches(self, step):
-        shape = self.terms.shape
+        shape = self.options.shape
         return (step * shape.samples + torch.arange(shape.samples)).view(-1, shape.batch_size).tolist()
 
     def _gradient(self, weights, batch):
         gradient = torch.zeros_like(weights)
         gradient[batch] = 1 / len(batch)
         gradient[-1] = (weights.detach()[-1] - 3 * torch.tensor(batch).sin()).mean()
-        return gradient / self.terms.shape.accumulation
+        return gradient / self.options.shape.accumulation
 
     def _script(self, training, rank):
         scenario = self.scenario
@@ -82,11 +97,11 @@ class Run:
         model = torch.nn.ParameterList([weights])
         optimizer = DistributedOptimizer(inner, model, scenario.method, **scenario.settings, **team)
         participant = participant_of(optimizer)
-        split = participant.split(self.terms, Settings())
+        split = participant.split(self.options, Settings())
         participant.begin(Plan(total=scenario.steps))
 
         def compute(samples):
-            sample_s = scenario.step_s / self.terms.shape.samples * self.slower(rank, participant.completed_steps)
+            sample_s = scenario.step_s / self.options.shape.samples * self.slower(rank, participant.completed_steps)
             training.world.sleep(samples * sample_s * training.world.running.random.uniform(0.98, 1.02))
 
         def attempt():
@@ -113,7 +128,7 @@ class Run:
                 if turn is Turn.COMPUTE:
                     self.times.setdefault(0, training.world.time_s)
                     attempt()
-                    while self.terms.is_free and not split.is_complete():
+                    while self.options.is_free and not split.is_complete():
                         attempt()
                     torch.nn.utils.clip_grad_norm_(weights, 0.5)
                     participant.step()
@@ -121,27 +136,30 @@ class Run:
                     split.must_repeat()
                     self.times.setdefault(participant.completed_steps, training.world.time_s)
                     self.owners[participant.completed_steps] |= {rank} & {participant.owner}
+                    self.after_step(participant, split, training.world.sleep)
                     if self.ends_here(participant):
                         break
             self.accounts[rank] = split.state_dict()
             participant.finish()
+            self.ends_s[rank] = training.world.time_s
             self.weights = weights.detach()
             training.models[rank] = checksum(self.weights)
         finally:
             participant.close()
 
 
-def with_faults(seed, method, **changes):
+def with_faults(seed, method, may_be_led=True, **changes):
     scenario = replace(Scenario.of(seed), method=method, step_s=6.0, **{"values": 200, "bandwidth": 1e6} | changes)
     speeds = random.Random(seed).choices([1, 1, 2, 3], k=scenario.workers)
     way = {"shape": Shape(None, 12, 1, 1), "is_free": False} if seed % 3 == 0 else {}
-    return Run(scenario, lambda rank, _: speeds[rank], **way)
+    return Run(scenario, lambda rank, _: speeds[rank], may_be_led=may_be_led, **way)
 
 
 @pytest.mark.slow_after_first
+@pytest.mark.parametrize("may_be_led", [True, False], ids=["led", "lockstep"])
 @pytest.mark.parametrize("seed", range(1, 31))
-def test_allreduce_gives_the_scripts_own_result_whatever_fails(seed):
-    with_faults(seed, "allreduce").assert_exact()
+def test_allreduce_gives_the_scripts_own_result_whatever_fails(seed, may_be_led):
+    with_faults(seed, "allreduce", may_be_led).assert_exact()
 
 
 @pytest.mark.slow
@@ -154,7 +172,7 @@ def test_local_steps_leave_no_sample_out_whatever_fails(seed):
 @pytest.mark.slow
 def test_those_rules_fail_without_their_fixes():
     killed = replace(TWO, faults=[Fault("kill", 21, 5, rank=1)], steps=25)
-    with undone(Split, "is_complete", "[*rows] != self.deal.ranks", "False"):
+    with undone(Split, "is_complete", "present == self.deal.ranks", "True"):
         assert Run(killed).left_out > 0
     with undone(Debts, "settle", "rank not in stayed", "False"):
         assert Run(replace(killed, method="local_sgd", settings={"period": 4})).left_out > 0
@@ -203,7 +221,7 @@ def test_all_remember_an_inexact_step_of_a_machine_that_fails_later(fault, monke
 @pytest.mark.slow
 def test_quotas_follow_a_machine_that_slows_down():
     run = Run(TWO, lambda rank, step: 3 if rank and step >= 20 else 1)
-    assert run.speedup(0, 20) > 1.9
+    assert run.speedup(1, 20) > 1.9  # the first machine takes the first step alone, to time itself
     assert run.speedup(24) > 1.28
 
 
@@ -293,16 +311,17 @@ def test_a_useless_third_machine_stays_away_from_a_pair():
 def test_a_machine_that_was_slow_for_a_moment_soon_works_again():
     way = {"shape": Shape(None, 12, 1, 1), "is_free": False}
     run = Run(replace(TWO, steps=60, step_s=2.0), lambda rank, step: 15 if rank and step in (20, 21) else 1, **way)
-    assert "GETS NO WORK" in run.log
+    assert run.speedup(20, 40) > 1, run.log
     assert run.speedup(40) > 1.9, run.log
 
 
 @pytest.mark.slow
-def test_a_long_wait_for_a_new_machines_replay_is_not_held_against_it():
+def test_nobody_waits_for_a_new_machines_long_replay():
     scenario = replace(TWO, steps=130, late_s={1: 90}, timeout_s=900)
     run = Run(scenario, shape=Shape(None, 12, 1, 1), is_free=False, replay_s=400)
     assert "GETS NO WORK" not in run.log
-    assert run.speedup() < 1 < 1.9 < run.speedup(110), run.log
+    assert run.speedup(0, 100) > 0.99, run.log
+    assert run.speedup(115) > 1.9, run.log
 
 
 @pytest.mark.slow

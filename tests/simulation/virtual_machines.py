@@ -177,7 +177,9 @@ class System(World):
             "cli.own_folder.fcntl": SimpleNamespace(**vars(fcntl) | {"flock": self._flock}),
             "own_loop.joined.description.script": lambda: "train.py",
             "own_loop.joined.reporting.sys": SimpleNamespace(argv=["train.py", f"--out={OUT}"], maxsize=sys.maxsize),
-            "own_loop.wrappers.gc": SimpleNamespace(get_objects=list),  # its search would take most of the time
+            "own_loop.gradients.wrappers.gc": SimpleNamespace(
+                get_objects=list
+            ),  # its search would take most of the time
             **{f"{module}.os": self for module in ("cli.launcher", "core.joined", "core.script_process")},
             **{f"{module}.psutil": processes for module in ("cli.child", "core.joined", "core.script_process")},
             **{f"{module}.print": self.print for module in ("cli.terminal", "cli.stopping", "core.script_process")},

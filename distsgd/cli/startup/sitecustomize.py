@@ -28,7 +28,7 @@ WATCHED = {
     "lightning.pytorch.trainer.trainer",
     "pytorch_lightning.trainer.trainer",
     "deepspeed",
-    "distsgd.own_loop.optimizer",
+    "distsgd.participant.optimizer",
 }
 MUTED = {
     *("torch.jit", "safetensors", "tokenizers", "pyarrow"),

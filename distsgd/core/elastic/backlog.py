@@ -17,15 +17,15 @@ BACKLOG = ("backlog",)  # the key of its messages
 SMALL_BYTES = 1 << 20  # a smaller copy is not worth a file
 
 
-class Copy(NamedTuple):
+class StateCopy(NamedTuple):
     """The pieces of a state that may change meanwhile. Any thread can read them, and several times."""
 
     pieces: Callable[[], Pieces]
-    count: int
+    length: int  # in pieces
     nbytes: int
 
     @classmethod
-    def of(cls, state: State) -> "Copy":
+    def of(cls, state: State) -> "StateCopy":
         """It takes no memory, unless it is small or the disk is full."""
         rest = packed(state)
         first = next(rest)
@@ -40,12 +40,14 @@ class Copy(NamedTuple):
 class Backlog:
     """What is still to be sent to one member. Nothing is sent while the link `is_needed` for a step."""
 
-    def __init__(self, membership: Membership, name: str, is_needed: Callable[[], bool], state: Copy | None) -> None:
+    def __init__(
+        self, membership: Membership, name: str, is_needed: Callable[[], bool], state: StateCopy | None
+    ) -> None:
         self.membership = membership
         self.peer = membership.links.peer(name)
         self.nbytes = 0  # that wait, without the state
         self._is_needed = is_needed
-        self._due: deque[Copy] = deque()
+        self._due: deque[StateCopy] = deque()
         self._count = 0  # of all pieces so far
         self._transfer = Transfer(membership, BACKLOG, self._is_off, in_background=True)
         states = [state] if state else []  # the thread takes it out, so that it is freed once it is sent
@@ -55,19 +57,19 @@ class Backlog:
     def is_delivered(self) -> bool:
         return self._transfer.taken(self.peer) == self._count
 
-    def add(self, copy: Copy) -> list[int]:
+    def add(self, copy: StateCopy) -> list[int]:
         """Return the numbers of its first piece and of the one after its last, for `Delivery.take`."""
         with self.membership.changed:
             self._due.append(copy)
-            self._count += copy.count
+            self._count += copy.length
             self.nbytes += copy.nbytes
             self.membership.changed.notify_all()
-        return [self._count - copy.count, self._count]
+        return [self._count - copy.length, self._count]
 
     def _is_off(self, peer: Peer) -> bool:
         return peer.is_lost or not self.membership.are_members(self.membership.name, peer.name)
 
-    def _send(self, states: list[Copy]) -> None:
+    def _send(self, states: list[StateCopy]) -> None:
         names = [self.peer.name]
         if states:
             transfer = Transfer(self.membership, STATE, self._is_off, in_background=True)

@@ -30,9 +30,9 @@ from distsgd.integrations.script_loop import ending
 from distsgd.integrations.script_loop.feeds import SplitBatches, feed_of
 from distsgd.integrations.script_loop.loaders import ScriptLoader
 from distsgd.integrations.script_loop.loop import TOTAL, ScriptLoop
-from distsgd.own_loop.optimizer import DistributedOptimizer, participant_of
-from distsgd.own_loop.participant.terms import Phase, Plan
-from distsgd.own_loop.watch import log
+from distsgd.own_loop.ranks.watch import log
+from distsgd.participant.optimizer import DistributedOptimizer, participant_of
+from distsgd.participant.plan import Phase, Plan
 
 ACCUMULATION = "gradient_accumulation_steps"
 NO_LOADER = "pass the training DataLoader to prepare() together with the optimizer, and take each batch from it"

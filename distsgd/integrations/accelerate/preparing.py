@@ -14,7 +14,7 @@ from distsgd.integrations.accelerate.elastic import ElasticAccelerator
 from distsgd.integrations.accelerate.saving import replace_saving
 from distsgd.integrations.elastic.team import Team, is_elastic
 from distsgd.integrations.parts import trained_by
-from distsgd.own_loop.optimizer import DistributedOptimizer
+from distsgd.participant.optimizer import DistributedOptimizer
 
 
 def prepare(accelerator: Accelerator, *objects: Any, method: str | Algorithm = "allreduce", **settings: Any) -> Any:

@@ -14,11 +14,11 @@ from distsgd.integrations.muting.stages import MUTING
 from distsgd.integrations.parts import all_averaged
 from distsgd.integrations.script_loop.earlier_files import numbers_in
 from distsgd.integrations.script_loop.loop import ScriptLoop
-from distsgd.own_loop.fingerprints import fingerprint
-from distsgd.own_loop.optimizer import DistributedOptimizer
-from distsgd.own_loop.participant.terms import Phase
-from distsgd.own_loop.saving import KEY
-from distsgd.own_loop.watch import log
+from distsgd.own_loop.ranks.watch import log
+from distsgd.own_loop.script.fingerprints import fingerprint
+from distsgd.own_loop.storage.saving import KEY
+from distsgd.participant.optimizer import DistributedOptimizer
+from distsgd.participant.plan import Phase
 
 ONLY_OWN = "saves its own weights instead of the mean, because only some of its processes call {} inside an epoch"
 

@@ -11,7 +11,7 @@ from distsgd.integrations.elastic.team import Team
 from distsgd.integrations.patching import surround
 from distsgd.integrations.schedule_lengths import SLACK, check_ends, likely_length, stated_length
 from distsgd.integrations.script_loop.loop import TOTAL, Length
-from distsgd.own_loop.watch import log
+from distsgd.own_loop.ranks.watch import log
 
 STEPS = "max_train_steps", "max_training_steps", "MAX_TRAIN_STEPS"  # the usual names in a script
 EPOCHS = "num_train_epochs", "num_epochs", "epochs", "n_epochs", "EPOCHS", "NUM_EPOCHS"

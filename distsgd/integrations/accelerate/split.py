@@ -21,7 +21,7 @@ from distsgd.integrations.schedule_lengths import stated_length
 from distsgd.integrations.script_loop.feeds import SplitBatches
 from distsgd.integrations.script_loop.loop import ScriptLoop
 from distsgd.integrations.split.passes import Passes
-from distsgd.own_loop.split.exactness import Inexact
+from distsgd.split_batch.exactness import Inexact
 
 BY_BATCH = "moves after each batch, and this machine gets fewer", "step it only if accelerator.sync_gradients"
 SEVERAL_BLOCKS = (
@@ -52,9 +52,9 @@ class SplitAccelerator:
         self._has_cleared = False  # the step's gradients, before this pass's backward
         self._has_warned = False
         accumulates = accelerator.gradient_accumulation_steps > 1 and uses("accumulate")
-        passes.terms.is_free = accumulates and accelerator.gradient_state.sync_with_dataloader
+        passes.options.is_free = accumulates and accelerator.gradient_state.sync_with_dataloader
         loop.on_batch = partial(setattr, passes.data.loader, "end_of_dataloader")
-        if passes.terms.is_free:
+        if passes.options.is_free:
             feed.on_pass = self._begin_pass
             passes.is_uncounted = lambda: not self._has_entered_block
             surround(optimizer, "zero_grad", self._zero_grad)
@@ -64,13 +64,13 @@ class SplitAccelerator:
 
     def backward(self, backward: Callable[[Tensor], object], loss: Tensor) -> None:
         passes = self.passes
-        if passes.terms.is_free and passes.current:
+        if passes.options.is_free and passes.current:
             self._check_block()
         passes.find_partial_values()
         passes.look_at(loss)
         with patched(self, {"is_in_backward": True}):
             passes.backward(backward, loss)
-        if passes.terms.is_free and self.accelerator.sync_gradients:
+        if passes.options.is_free and self.accelerator.sync_gradients:
             self.accelerator.sync_gradients = passes.is_complete()
 
     @property

@@ -9,7 +9,7 @@ from contextlib import nullcontext
 from pathlib import Path
 
 from distsgd.core.files import replacing
-from distsgd.own_loop.participant.participant import Participant
+from distsgd.participant.participant import Participant
 
 PIECE_BYTES = 16 << 20
 NUMBERED_LEVELS = 3  # of the folders above a checkpoint. Higher ones only count if they have a date or a time

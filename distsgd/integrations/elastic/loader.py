@@ -18,10 +18,10 @@ from distsgd.integrations.pytorch.loaders import if_endless
 from distsgd.integrations.schedule_lengths import check_ends
 from distsgd.integrations.seeding import seeded
 from distsgd.integrations.split.passes import Passes
+from distsgd.own_loop.data.shares import Shares
 from distsgd.own_loop.joined.description import sample_of
-from distsgd.own_loop.participant.participant import Participant
-from distsgd.own_loop.participant.terms import Plan
-from distsgd.own_loop.shares import Shares
+from distsgd.participant.participant import Participant
+from distsgd.participant.plan import Plan
 
 COMPARED_SAMPLES = 64
 DATA_PARALLEL = "DataParallel"

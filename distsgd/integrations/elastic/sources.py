@@ -17,8 +17,8 @@ from torch.utils.data import DataLoader, IterableDataset
 from distsgd.core.seeds import stream_seed
 from distsgd.errors import require
 from distsgd.integrations.seeding import seeded
-from distsgd.own_loop.sampler import NumberedBatches
-from distsgd.own_loop.shares import Shares
+from distsgd.own_loop.data.sampler import NumberedBatches
+from distsgd.own_loop.data.shares import Shares
 
 KEPT_BYTES = 256 << 20  # of a stream's batches, to which the machines may go back
 

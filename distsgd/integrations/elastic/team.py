@@ -24,9 +24,9 @@ from distsgd.integrations import own_order
 from distsgd.integrations.elastic.output_folder import own_folder
 from distsgd.integrations.muting.stages import MUTING
 from distsgd.integrations.parts import with_length, with_outside
-from distsgd.own_loop.optimizer import DistributedOptimizer, participant_of
-from distsgd.own_loop.participant.terms import Phase
-from distsgd.own_loop.watch import log
+from distsgd.own_loop.ranks.watch import log
+from distsgd.participant.optimizer import DistributedOptimizer, participant_of
+from distsgd.participant.plan import Phase
 
 ONLY_ONE = "with elastic, only one can train", "join them into one, or write your own loop"
 ONE_MACHINE = "start the script by itself on each machine, as with torchrun --standalone"

@@ -9,7 +9,7 @@ from typing import Any
 
 from distsgd.integrations import rank_files
 from distsgd.integrations.elastic.best_files import in_other_starts, share_files
-from distsgd.own_loop.participant.participant import Participant
+from distsgd.participant.participant import Participant
 
 SCORE = "distsgd's best score of"
 MAIN_FILE = "meta.pt"  # of a checkpoint that is a folder of shards. It is written after them, and holds our mark

@@ -26,9 +26,9 @@ from distsgd.integrations.lightning.validation import SharedValidation
 from distsgd.integrations.muting.stages import MUTING
 from distsgd.integrations.parts import agreed_on, by_class, copies_in, mean_of
 from distsgd.integrations.patching import surround
-from distsgd.own_loop.optimizer import participant_of
-from distsgd.own_loop.participant.participant import Participant
-from distsgd.own_loop.participant.terms import Phase, Plan, Turn
+from distsgd.participant.optimizer import participant_of
+from distsgd.participant.participant import Participant
+from distsgd.participant.plan import Phase, Plan, Turn
 
 COMPARED = (
     *("max_epochs", "max_steps", "accumulate_grad_batches", "gradient_clip_val", "limit_train_batches"),

@@ -11,8 +11,8 @@ from typing import Any
 
 from distsgd.integrations import rank_files
 from distsgd.integrations.patching import patched, surround_all
-from distsgd.own_loop.flat_model import is_sharded
-from distsgd.own_loop.optimizer import DistributedOptimizer
+from distsgd.own_loop.script.flat_model import is_sharded
+from distsgd.participant.optimizer import DistributedOptimizer
 
 LABEL = "distsgd_label"
 

@@ -54,7 +54,7 @@ class SplitFit:
         }
         for name, is_there in obstacles.items():
             require(not is_there, "--batch", "split", f"cannot work with {name}", "use --batch grow")
-        passes.terms.partial.append("what training_step logs")
+        passes.options.partial.append("what training_step logs")
         self.passes = passes
 
     def time_passes(self) -> None:

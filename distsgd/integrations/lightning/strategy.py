@@ -25,8 +25,8 @@ from distsgd.integrations import checks, one_world, rank_files, supported
 from distsgd.integrations.elastic.team import Team, is_elastic
 from distsgd.integrations.lightning.elastic import attach
 from distsgd.integrations.parts import all_averaged, copies_in, trained_by, with_length
-from distsgd.own_loop.optimizer import DistributedOptimizer, participant_of
-from distsgd.own_loop.participant.terms import Plan
+from distsgd.participant.optimizer import DistributedOptimizer, participant_of
+from distsgd.participant.plan import Plan
 
 FOLDER, KEY = "distsgd_ranks", "distsgd_folder"
 

@@ -23,7 +23,7 @@ from distsgd.integrations.muting.scope import Scope
 from distsgd.integrations.muting.trackers import Trackers
 
 if TYPE_CHECKING:
-    from distsgd.own_loop.participant.participant import Participant
+    from distsgd.participant.participant import Participant
 
 log = logging.getLogger("distsgd")
 CHANGING = "PUT", "PATCH", "DELETE"

@@ -32,8 +32,8 @@ from distsgd.integrations.script_loop import ending
 from distsgd.integrations.script_loop.feeds import Feed, feed_of
 from distsgd.integrations.script_loop.loop import TOTAL, Length, ScriptLoop
 from distsgd.integrations.script_loop.replay import Replay
-from distsgd.own_loop.optimizer import participant_of
-from distsgd.own_loop.participant.terms import Plan
+from distsgd.participant.optimizer import participant_of
+from distsgd.participant.plan import Plan
 
 SIZES = *finding.ACCUMULATION, "batch_size"
 SAMPLE_COUNT = re.compile("tokens|seen|nimg|consumed")
@@ -77,11 +77,11 @@ def assemble(found: Found) -> Parts:
     source = Source() if found.loader is None else source_of(found.loader, team.splits and not was_stream())
     loader = None if source.loader is None else SharedLoader(source.loader, team, seed=0)
     if passes := loader.passes if loader else None:
-        passes.terms.is_free = False
+        passes.options.is_free = False
         counts_batches = sets_rate or source.is_endless or source.has_own_iterator
-        passes.terms.may_repeat = found.loop.takes_epoch and not counts_batches
-        passes.terms.other_modules = [*finding.named(nn.Module).values()]
-        passes.terms.needs_graph = found.loop.needs_graph
+        passes.options.may_repeat = found.loop.takes_epoch and not counts_batches
+        passes.options.other_modules = [*finding.named(nn.Module).values()]
+        passes.options.needs_graph = found.loop.needs_graph
     if passes and passes.data.order:
         passes.data.order.sets_epochs = False
         passes.data.order.window = source.per_epoch

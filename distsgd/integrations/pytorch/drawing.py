@@ -11,9 +11,9 @@ from distsgd.integrations.pytorch.loops import Loop, running_loops
 from distsgd.integrations.pytorch.refusals import NO_LOADER, refusal
 from distsgd.integrations.pytorch.stepping import Stepping
 from distsgd.integrations.script_loop.feeds import Position
-from distsgd.own_loop import random_states
-from distsgd.own_loop.fingerprints import fingerprint
-from distsgd.own_loop.split.loss_graph import targets_of
+from distsgd.own_loop.script import random_states
+from distsgd.own_loop.script.fingerprints import fingerprint
+from distsgd.split_batch.cutting.loss_graph import targets_of
 
 CHECKED_STEPS = 3
 COMPARED_EVERY = 256  # steps, for machines that are added later

@@ -86,8 +86,8 @@ class FromLoader:
             raise refusal(problem, NAME_LOADER, NO_LOADER)
         self.reads_ahead = True
         if passes := self.stepping.passes:
-            passes.terms.may_repeat = False
-            passes.terms.reads_ahead = True
+            passes.options.may_repeat = False
+            passes.options.reads_ahead = True
             self.loop.participant.say(AHEAD)
 
     def before_forward(self) -> None:

@@ -14,7 +14,7 @@ from distsgd.integrations.pytorch.finding import parameters_of
 from distsgd.integrations.pytorch.refusals import NAME_LOADER, NO_LOADER, refusal
 from distsgd.integrations.script_loop.loop import ScriptLoop
 from distsgd.integrations.split.passes import Passes
-from distsgd.own_loop.participant.terms import Scaling
+from distsgd.participant.plan import Scaling
 
 NO_BATCH = "takes a step without a new batch from the loader that distsgd divides, or without loss.backward()"
 TOGETHER = "step all optimizers right after each other, as for one model. distsgd cannot train a GAN"

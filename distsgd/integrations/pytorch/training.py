@@ -24,7 +24,7 @@ from distsgd.integrations.pytorch.shortcuts import Shortcuts
 from distsgd.integrations.script_loop import ending
 from distsgd.integrations.script_loop.loop import Place
 from distsgd.integrations.split.order import Begun
-from distsgd.own_loop.participant.terms import Phase
+from distsgd.participant.plan import Phase
 
 
 class Training:

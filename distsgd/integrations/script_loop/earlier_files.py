@@ -13,7 +13,7 @@ from typing import Any
 
 from distsgd.integrations import rank_files
 from distsgd.integrations.patching import Around, patched
-from distsgd.own_loop.watch import log
+from distsgd.own_loop.ranks.watch import log
 
 FABRIC = "lightning.fabric.plugins.io.torch_io"
 IS_NEWER = (

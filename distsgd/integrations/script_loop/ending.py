@@ -9,8 +9,8 @@ from distsgd.core.script_process import has_ended_on_purpose, is_explained
 from distsgd.errors import ConfigError
 from distsgd.integrations.script_loop.exits import Exit, at_exit
 from distsgd.integrations.script_loop.loop import TOTAL, ScriptLoop
-from distsgd.own_loop.optimizer import DistributedOptimizer
-from distsgd.own_loop.participant.terms import Phase
+from distsgd.participant.optimizer import DistributedOptimizer
+from distsgd.participant.plan import Phase
 
 ENDED_BEHIND = (
     "DOES NOT END the training, because its script has stopped in an epoch that it only passed through, as early "

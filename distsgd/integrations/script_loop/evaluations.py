@@ -7,7 +7,7 @@ from distsgd.integrations.elastic.sources import stop_reading
 from distsgd.integrations.script_loop import shortening
 from distsgd.integrations.script_loop.best_values import BestValues
 from distsgd.integrations.split.passes import Passes
-from distsgd.own_loop.participant.terms import Phase
+from distsgd.participant.plan import Phase
 
 
 class Evaluations:

@@ -11,7 +11,7 @@ from distsgd.integrations.script_loop.best_values import BestValues
 from distsgd.integrations.script_loop.false_lists import lengths_of_lists
 from distsgd.integrations.script_loop.kept_lists import KeptLists
 from distsgd.integrations.split.passes import Passes
-from distsgd.own_loop.split.exactness import Inexact
+from distsgd.split_batch.exactness import Inexact
 
 COUNTS_TWICE = "repeats a step, whose batches its script counts twice. That may regroup this epoch's last batches"
 
@@ -124,7 +124,7 @@ class SplitBatches:
         first = position.batches
         if not passes.split.has_work:
             self._first_of_step = first
-        after = min((epoch + 1) * per_epoch, first + (passes.own.accumulation if passes.terms.is_free else 1))
+        after = min((epoch + 1) * per_epoch, first + (passes.own.accumulation if passes.options.is_free else 1))
         passes.open(epoch, first % per_epoch)
         while passes.left:
             taken = passes.take()

@@ -23,10 +23,10 @@ from distsgd.integrations.script_loop.exits import is_raising
 from distsgd.integrations.script_loop.feeds import Feed, SplitBatches
 from distsgd.integrations.script_loop.feeds import Position as Position
 from distsgd.integrations.script_loop.replay import Replay
-from distsgd.own_loop.averaging import Copy
-from distsgd.own_loop.participant.participant import Participant
-from distsgd.own_loop.participant.terms import Phase, Turn
-from distsgd.own_loop.watch import log
+from distsgd.own_loop.mean_model.averaging import Copy
+from distsgd.own_loop.ranks.watch import log
+from distsgd.participant.participant import Participant
+from distsgd.participant.plan import Phase, Turn
 
 MOST_PASSED_EPOCHS = 1000  # after the end of the training
 MOST_EMPTY_EPOCHS = 100_000

@@ -10,8 +10,8 @@ from pathlib import Path
 
 from distsgd.core.joined import joined
 from distsgd.integrations.muting.stages import MUTING
-from distsgd.own_loop.participant.participant import Participant
-from distsgd.own_loop.watch import log
+from distsgd.own_loop.ranks.watch import log
+from distsgd.participant.participant import Participant
 
 MARKER = "whole-evaluations"  # in the launcher's folder
 FAILED = (

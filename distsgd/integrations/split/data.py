@@ -7,12 +7,12 @@ from typing import Any
 
 import torch
 
-from distsgd.core.quotas import Batch
 from distsgd.errors import require
 from distsgd.integrations.elastic.sources import Peekable, Streamed, length_of, parts_of, stop_reading, with_own_batches
-from distsgd.integrations.split.order import CPU, Order
-from distsgd.own_loop.participant.participant import Participant
-from distsgd.own_loop.split.split import Split
+from distsgd.integrations.split.order import CPU, SampleOrder
+from distsgd.participant.participant import Participant
+from distsgd.split_batch.quotas import Batch
+from distsgd.split_batch.split import Split
 
 IGNORES_SAMPLER = (
     "does not take its indices from its batch_sampler, so all machines would train on THE SAME SAMPLES",
@@ -26,7 +26,7 @@ class IndexedData:
     def __init__(self, loader: Any) -> None:
         self._inner = getattr(loader, "base_dataloader", loader)  # Accelerate's wraps one
         self._samplers = [*parts_of(self._inner.batch_sampler)]
-        self.order = Order(loader)
+        self.order = SampleOrder(loader)
         self.loader, self._due = with_own_batches(loader, self.order.seeds)
         self.order.loader = self.loader
         vars(self.loader)["rng_types"] = None
@@ -57,7 +57,7 @@ class IndexedData:
 
     def enter(self, epoch: int, places: range, split: Split, participant: Participant) -> None:
         """Make sure that the order of these places is known."""
-        if epoch != self.order.epoch or not self.order.has(places, split.terms.shape.processes):
+        if epoch != self.order.epoch or not self.order.has(places, split.options.shape.processes):
             self.close()
             split.leave_epoch()
             self.order.read(epoch, places, split, participant)
@@ -137,8 +137,8 @@ class StreamedData:
         """The step tells the place in the stream."""
 
     def enter(self, epoch: int, places: range, split: Split, participant: Participant) -> None:
-        self._offset = epoch * (split.terms.shape.length or 0)
-        self._kept = 2 * split.round_steps * split.terms.shape.accumulation
+        self._offset = epoch * (split.options.shape.length or 0)
+        self._kept = 2 * split.round_steps * split.options.shape.accumulation
 
     def batches(self, places: range, processes: int) -> list[Batch] | None:
         return [[self._offset + place] for place in places]

@@ -12,9 +12,9 @@ from torch import Tensor, nn
 from torch.utils._pytree import tree_flatten, tree_leaves, tree_map_only, tree_unflatten
 
 from distsgd.core.torch_shortcuts import version
-from distsgd.own_loop import random_states
-from distsgd.own_loop.fingerprints import fingerprint
-from distsgd.own_loop.split.split import Split
+from distsgd.own_loop.script import random_states
+from distsgd.own_loop.script.fingerprints import fingerprint
+from distsgd.split_batch.split import Split
 
 T = TypeVar("T")
 PLAIN = bool, int, float, str, type(None)

@@ -10,14 +10,14 @@ from typing import Any, NamedTuple
 import torch
 from torch import Tensor
 
-from distsgd.core.quotas import Batch
 from distsgd.errors import ConfigError, require
 from distsgd.integrations.elastic.sources import parts_of
-from distsgd.own_loop import random_states
-from distsgd.own_loop.participant.participant import Participant
-from distsgd.own_loop.split.exactness import Inexact
-from distsgd.own_loop.split.shape import Shape
-from distsgd.own_loop.split.split import Split
+from distsgd.own_loop.script import random_states
+from distsgd.participant.participant import Participant
+from distsgd.split_batch.exactness import Inexact
+from distsgd.split_batch.quotas import Batch
+from distsgd.split_batch.shape import Shape
+from distsgd.split_batch.split import Split
 
 CPU = torch.device("cpu")
 LONGEST_WHOLE = 1 << 24  # samples of an epoch that is read at once
@@ -43,7 +43,7 @@ def _seed_state(loader: Any) -> Tensor:
     return state
 
 
-class Order:
+class SampleOrder:
     """The batches of the running epoch, as the first machine's sampler gives them. Of a long one it holds a window."""
 
     def __init__(self, loader: Any) -> None:
@@ -89,8 +89,8 @@ class Order:
 
     def read(self, epoch: int, places: range, split: Split, participant: Participant) -> None:
         """Read an epoch, or its window from these places on. All machines take the order of the first."""
-        own = split.terms.own
-        shape = split.terms.shape
+        own = split.options.own
+        shape = split.options.shape
         length = shape.length or 0
         per_place = shape.processes * shape.batch_size
         is_long = length * per_place > LONGEST_WHOLE
@@ -115,7 +115,9 @@ class Order:
         end = self._end(shape.processes)
         problem = f"has ended after {end:,} batches, although it had seemed to go on"
         require(self.has(places, shape.processes), "the sampler", ..., problem, "give it a true __len__")
-        if not is_long and (end < length or (end > length and not split.terms.is_free)):  # frameworks end at the length
+        if not is_long and (
+            end < length or (end > length and not split.options.is_free)
+        ):  # frameworks end at the length
             split.note_inexact(Inexact.OTHER_LENGTH)
 
     def _window(self, epoch: int, first: int, count: int, participant: Participant) -> list[Batch]:

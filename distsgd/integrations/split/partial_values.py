@@ -11,7 +11,7 @@ from typing import Any
 
 from distsgd.core.source import blocks_around
 from distsgd.core.variables import script_frames, variables
-from distsgd.own_loop.split.losses import tensors_in
+from distsgd.split_batch.cutting.losses import tensors_in
 
 COLLECTS = {"append", "extend", "update", "add", "add_", "add_batch"}
 LOGS = {"print", "log", "info", "write", "add_scalar", "add_scalars", "log_metric", "set_description", "set_postfix"}

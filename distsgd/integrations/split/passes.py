@@ -15,23 +15,23 @@ import torch.distributed as dist
 from torch import Tensor
 
 from distsgd.core.joined import Joined, noting_refusals
-from distsgd.core.quotas import Batch
 from distsgd.errors import LoopError, require
 from distsgd.integrations.elastic.sources import Indexed, length_of
 from distsgd.integrations.split.data import IndexedData, StreamedData
 from distsgd.integrations.split.partial_values import partial_values
 from distsgd.integrations.split.probing import Probing
-from distsgd.own_loop.fingerprints import fingerprint
-from distsgd.own_loop.participant.participant import Participant
-from distsgd.own_loop.split import losses
-from distsgd.own_loop.split.activations import release
-from distsgd.own_loop.split.exactness import Inexact
-from distsgd.own_loop.split.looks import Looks
-from distsgd.own_loop.split.loss_graph import class_weights_of, has_penalty, is_sum_divided_by
-from distsgd.own_loop.split.settings import Settings
-from distsgd.own_loop.split.shape import Shape, agreed_shape
-from distsgd.own_loop.split.terms import Cutting, Loss, Terms
-from distsgd.own_loop.split.work import Work
+from distsgd.own_loop.script.fingerprints import fingerprint
+from distsgd.participant.participant import Participant
+from distsgd.split_batch.cutting import losses
+from distsgd.split_batch.cutting.activations import release
+from distsgd.split_batch.cutting.looks import Looks
+from distsgd.split_batch.cutting.loss_graph import class_weights_of, has_penalty, is_sum_divided_by
+from distsgd.split_batch.exactness import Inexact
+from distsgd.split_batch.options import Cutting, Loss, StepOptions
+from distsgd.split_batch.quotas import Batch
+from distsgd.split_batch.settings import Settings
+from distsgd.split_batch.shape import Shape, agreed_shape
+from distsgd.split_batch.work import Work
 
 TRIAL_PASSES = 2  # the first one loads kernels
 MOST_STAND_INS = 20
@@ -72,7 +72,9 @@ class Passes:
         self.shape = agreed_shape(self.own, launcher)
         self.length = self.shape.length_with(accumulation)
         self.looks = Looks()
-        self.terms = Terms(shape=self.shape, own=self.own, is_free=True, find_cutting=lambda: self.looks.cutting)
+        self.options = StepOptions(
+            shape=self.shape, own=self.own, is_free=True, find_cutting=lambda: self.looks.cutting
+        )
         self.scale = accumulation / self.shape.accumulation  # the framework divides each loss by its own accumulation
         self.current: Pass | None = None
         self.probing: Probing | None = None  # until the first pass of a checking step has had its backward pass
@@ -100,15 +102,15 @@ class Passes:
         data = self.data
         accumulation = self.shape.accumulation
         problem = f"differs from the run's {accumulation}, and the script accumulates by itself"
-        fits = self.terms.is_free or self.own.accumulation == accumulation
+        fits = self.options.is_free or self.own.accumulation == accumulation
         require(fits, "accumulation", self.own.accumulation, problem, "use the same batch size on all machines")
         together = math.lcm(data.repeats, accumulation) // accumulation if data.repeats > 1 or data.has_groups else 0
-        self.terms.grain *= not self._is_stream
-        self.terms.allows_larger_pass = False
-        self.terms.has_probes = True
-        self.terms.together = together
+        self.options.grain *= not self._is_stream
+        self.options.allows_larger_pass = False
+        self.options.has_probes = True
+        self.options.together = together
         self.participant = participant
-        self.split = participant.split(self.terms, self._settings)
+        self.split = participant.split(self.options, self._settings)
         if not (together or self._is_stream):
             return {}
         size = getattr(data.loader, "total_batch_size", None) or getattr(data.loader, "batch_size", None)
@@ -120,8 +122,8 @@ class Passes:
         A framework may end its epochs at an earlier `length`.
         """
         shape = self.shape
-        count = shape.accumulation if self.terms.is_free else 1
-        first = place // self.own.accumulation * count if self.terms.is_free else place
+        count = shape.accumulation if self.options.is_free else 1
+        first = place // self.own.accumulation * count if self.options.is_free else place
         end = min(
             shape.length or sys.maxsize,
             -(-length * shape.accumulation // self.own.accumulation) if length else sys.maxsize,
@@ -132,9 +134,9 @@ class Passes:
             return itertools.takewhile(_is_known, (self.data.batches(each, shape.processes) for each in places))
 
         self._place = epoch, place, length or 0
-        needed = range(first, min(first + count + self.terms.reads_ahead, end))
+        needed = range(first, min(first + count + self.options.reads_ahead, end))
         self.data.enter(epoch, needed, self.split, self.participant)
-        self.work = work = self.split.share(next(steps_from(first)), was_read=self.terms.reads_ahead and place > 0)
+        self.work = work = self.split.share(next(steps_from(first)), was_read=self.options.reads_ahead and place > 0)
         self._forecast = lambda: self.split.forecast(steps_from(first + count))
         self.probing = Probing(self.split, self.data, work.probe) if work.probe else None
         has_restarted = self.data.expect(work.batches, self._forecast, self.split.is_plain)
@@ -278,7 +280,7 @@ class Passes:
 
     def _check_loss(self, loss: Tensor, current: Pass) -> None:
         """Under DataParallel, the loss has another form than when it was examined."""
-        is_checked = self._is_cut and not (self.terms.needs_multiples or self._settings.cut) and loss.grad_fn
+        is_checked = self._is_cut and not (self.options.needs_multiples or self._settings.cut) and loss.grad_fn
         given = self._cutting, loss, current.batch, current.samples, self._may_differentiate
         if is_checked and not self.looks.still_fits(*given):
             self.split.note_inexact(Inexact.OTHER_LOSS)
@@ -286,7 +288,7 @@ class Passes:
     def find_partial_values(self) -> None:
         """Call this inside the `backward` of a script that has its own loop."""
         if self.current and not self._has_read_script:
-            self.terms.partial, self.terms.of_loss = partial_values(self.current.samples)
+            self.options.partial, self.options.of_loss = partial_values(self.current.samples)
             self._has_read_script = True
 
     def backward(self, backward: Callable[[Tensor], object], loss: Tensor, unscaled: Tensor | None = None) -> None:
@@ -298,7 +300,7 @@ class Passes:
             return
         if self.current.has_backward and not (self._latest[0].has_backward or self._gathers):
             self._refuse_other_machines()
-        self.terms.may_add_passes &= not self.current.has_backward
+        self.options.may_add_passes &= not self.current.has_backward
         self.current.has_backward = True
         self._check_loss(loss, self.current)
         if self._cutting.has_class_weights and loss.grad_fn:
@@ -310,7 +312,7 @@ class Passes:
             if probing and loss.grad_fn and not self.current.is_stand_in:
                 probing.loss = probing.loss if unscaled is None else unscaled
                 probing.backward(lambda factor: backward(loss * factor), loss, None if self.is_idle else weight)
-            elif self.is_idle and self.terms.needs_graph:
+            elif self.is_idle and self.options.needs_graph:
                 backward(loss * 0)
             elif self.is_idle:
                 release(loss, self._may_differentiate)

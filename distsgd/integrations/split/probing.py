@@ -10,14 +10,14 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from distsgd.core.quotas import Batch
 from distsgd.integrations.split.data import IndexedData, StreamedData
-from distsgd.own_loop import random_states
-from distsgd.own_loop.fingerprints import fingerprint
-from distsgd.own_loop.split.loss_graph import is_narrow
-from distsgd.own_loop.split.losses import tensors_in
-from distsgd.own_loop.split.probes import Probe, projecting
-from distsgd.own_loop.split.split import Split
+from distsgd.own_loop.script import random_states
+from distsgd.own_loop.script.fingerprints import fingerprint
+from distsgd.split_batch.checks.probes import Probe, projecting
+from distsgd.split_batch.cutting.loss_graph import is_narrow
+from distsgd.split_batch.cutting.losses import tensors_in
+from distsgd.split_batch.quotas import Batch
+from distsgd.split_batch.split import Split
 
 GENERATORS = torch.Generator, random.Random, np.random.Generator, np.random.RandomState
 
@@ -68,7 +68,7 @@ class Probing:
         has_drawn = self._global_states != random_states.comparable(device)
         kind = torch.cuda.get_device_name(device) if device.type == "cuda" else device.type
         has_workers = bool(getattr(self.data.loader, "num_workers", 0))
-        return zlib.crc32(repr([has_drawn and kind, has_workers, self.split.terms.own.processes]).encode())
+        return zlib.crc32(repr([has_drawn and kind, has_workers, self.split.options.own.processes]).encode())
 
 
 def _own_generators() -> list[Any]:

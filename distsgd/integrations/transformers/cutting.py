@@ -8,14 +8,14 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from distsgd.core.quotas import Batch
 from distsgd.integrations.patching import patched
 from distsgd.integrations.seeding import seeded
 from distsgd.integrations.split.passes import Passes
-from distsgd.own_loop.split import losses
-from distsgd.own_loop.split.gradient_check import Measured, best_way
-from distsgd.own_loop.split.loss_graph import class_weights_of, form_of
-from distsgd.own_loop.split.terms import Cutting, Loss
+from distsgd.split_batch.cutting import losses
+from distsgd.split_batch.cutting.gradient_check import Measured, best_way
+from distsgd.split_batch.cutting.loss_graph import class_weights_of, form_of
+from distsgd.split_batch.options import Cutting, Loss
+from distsgd.split_batch.quotas import Batch
 
 MOST_TRIED = 8  # samples
 MOST_SEARCHED = 128  # samples, for two with different labels
@@ -45,10 +45,10 @@ class CuttingCheck:
                 found = self._compare(self._unlike_samples(max(2, count)))
             except Exception as error:  # it may need batches of its own size, or have no loss outside of training
                 problem = str(error).partition("\n")[0]
-                self.passes.terms.why_whole = f"trying to cut one has failed ({type(error).__name__}: {problem})"
+                self.passes.options.why_whole = f"trying to cut one has failed ({type(error).__name__}: {problem})"
                 return Cutting(Loss.JOINT)
         if gpus > 1 and found.loss == Loss.TOKEN_MEAN:
-            self.passes.terms.why_whole = "DataParallel gives each GPU a mean of its own; torchrun would not"
+            self.passes.options.why_whole = "DataParallel gives each GPU a mean of its own; torchrun would not"
             return Cutting(Loss.JOINT)
         return found
 
@@ -86,7 +86,9 @@ class CuttingCheck:
         if any(each.any() for each in of_whole.gradients):
             return best_way(ways, of_whole, of_parts, self._is_coarse)
         if self._is_coarse and Cutting(Loss.SUM) not in ways:
-            self.passes.terms.why_whole = "its gradients cannot be tried out, and its loss alone is too coarse to tell"
+            self.passes.options.why_whole = (
+                "its gradients cannot be tried out, and its loss alone is too coarse to tell"
+            )
             return Cutting(Loss.JOINT)
         return next(iter(ways), Cutting(Loss.JOINT))
 

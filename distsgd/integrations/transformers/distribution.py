@@ -17,7 +17,7 @@ from distsgd.integrations.parts import with_length, with_outside
 from distsgd.integrations.patching import surround, surround_all
 from distsgd.integrations.transformers.elastic import ElasticTrainer
 from distsgd.integrations.transformers.one_world import OneWorldTrainer
-from distsgd.own_loop.optimizer import DistributedOptimizer, participant_of
+from distsgd.participant.optimizer import DistributedOptimizer, participant_of
 
 
 def distribute(trainer: Trainer, method: str | Algorithm = "allreduce", **settings: Any) -> "Distribution":

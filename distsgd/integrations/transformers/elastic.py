@@ -32,10 +32,10 @@ from distsgd.integrations.transformers.settings import check_arguments, compared
 from distsgd.integrations.transformers.split import SplitTrainer
 from distsgd.integrations.transformers.stop_checkpoint import save_at_stop
 from distsgd.integrations.transformers.unlogged import Unlogged
-from distsgd.own_loop.optimizer import DistributedOptimizer, participant_of
-from distsgd.own_loop.participant.participant import Participant
-from distsgd.own_loop.participant.terms import Plan, Turn
-from distsgd.own_loop.watch import log
+from distsgd.own_loop.ranks.watch import log
+from distsgd.participant.optimizer import DistributedOptimizer, participant_of
+from distsgd.participant.participant import Participant
+from distsgd.participant.plan import Plan, Turn
 
 OWN_SCHEDULE = "Let Trainer make the schedule, or set max_steps"
 NOT_WEIGHTS = re.compile(r"optimizer.*|scheduler.*|scaler.*|rng_state.*|distsgd_rank.*|trainer_state.json")

@@ -10,7 +10,7 @@ from transformers.trainer_utils import EvalLoopOutput
 from distsgd.integrations.elastic.sources import length_of, stop_reading
 from distsgd.integrations.patching import patched
 from distsgd.integrations.split.evaluation import Evaluation
-from distsgd.own_loop.split.split import Split
+from distsgd.split_batch.split import Split
 
 LIBRARIES = "transformers", "trl"
 

@@ -13,8 +13,8 @@ from transformers import TrainerCallback
 from distsgd.core.real.last_step import LastStep
 from distsgd.integrations import one_world
 from distsgd.integrations.patching import patched, surround
-from distsgd.own_loop.optimizer import DistributedOptimizer, participant_of
-from distsgd.own_loop.participant.terms import Plan
+from distsgd.participant.optimizer import DistributedOptimizer, participant_of
+from distsgd.participant.plan import Plan
 
 
 class Preemption:

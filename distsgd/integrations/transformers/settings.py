@@ -12,7 +12,7 @@ from distsgd.core.joined import joined
 from distsgd.errors import ConfigError, require
 from distsgd.integrations.elastic.loader import DATA_PARALLEL
 from distsgd.integrations.supported import SUPPORTED, unsupported
-from distsgd.own_loop.watch import log
+from distsgd.own_loop.ranks.watch import log
 
 COMPARED = (
     *("per_device_train_batch_size", "gradient_accumulation_steps", "seed", "data_seed", "max_grad_norm"),

@@ -14,7 +14,7 @@ from torch import Tensor
 from distsgd.integrations.patching import patched
 from distsgd.integrations.split.passes import Passes
 from distsgd.integrations.transformers.cutting import CuttingCheck
-from distsgd.own_loop.split.terms import Cutting
+from distsgd.split_batch.options import Cutting
 
 
 class SplitTrainer:
@@ -26,12 +26,12 @@ class SplitTrainer:
         self._count = count
         self._compute = compute
         self._items: Any = None  # by which each loss is divided
-        passes.terms.find_cutting = self._try_cutting
-        passes.terms.grain *= max(1, trainer.args.n_gpu)  # Trainer assumes that DataParallel fills all its GPUs
-        passes.terms.needs_multiples = trainer.args.n_gpu > 1
-        passes.terms.partial += ["the metrics that TRL adds to the log"] * ("_metrics" in vars(trainer))
+        passes.options.find_cutting = self._try_cutting
+        passes.options.grain *= max(1, trainer.args.n_gpu)  # Trainer assumes that DataParallel fills all its GPUs
+        passes.options.needs_multiples = trainer.args.n_gpu > 1
+        passes.options.partial += ["the metrics that TRL adds to the log"] * ("_metrics" in vars(trainer))
         if getattr(trainer.args, "include_num_input_tokens_seen", False) not in (False, "no"):
-            passes.terms.partial.append("num_input_tokens_seen")
+            passes.options.partial.append("num_input_tokens_seen")
         passes.scale = 1.0
 
     def time_passes(self) -> None:

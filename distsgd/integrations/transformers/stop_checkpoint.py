@@ -12,7 +12,7 @@ from typing import Any
 from distsgd.integrations.elastic.team import Team
 from distsgd.integrations.muting.stages import MUTING
 from distsgd.integrations.patching import patched
-from distsgd.own_loop.participant.participant import Participant
+from distsgd.participant.participant import Participant
 
 RESUMABLE = {"save_only_model": False, "push_to_hub": False, "save_strategy": "no"}  # "no" keeps the best one's path
 

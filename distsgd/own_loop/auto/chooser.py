@@ -19,12 +19,12 @@ from distsgd.own_loop.auto import facts as measuring
 from distsgd.own_loop.auto import report
 from distsgd.own_loop.auto.agreement import Agreement, measured_rounds
 from distsgd.own_loop.auto.links import Link, measure_link
-from distsgd.own_loop.averaging import put_average
-from distsgd.own_loop.comparing import count_if_equal
+from distsgd.own_loop.mean_model.averaging import put_average
+from distsgd.own_loop.mean_model.comparing import count_if_equal
 from distsgd.own_loop.method import AUTO, Method, make_method
+from distsgd.own_loop.ranks.watch import log
 from distsgd.own_loop.stepper import Boundary, Stepper
 from distsgd.own_loop.steps import plain_arithmetic
-from distsgd.own_loop.watch import log
 
 TRIAL_STEPS, FEWEST_TRIAL_STEPS = 8, measuring.WARM_UP + 1
 TRIAL_S, TRIAL_S_PER_STEP = 10.0, 0.001  # the trial's time on the links: at most, and for each step of the training

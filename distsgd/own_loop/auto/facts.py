@@ -14,9 +14,9 @@ from distsgd.algorithms.sparseloco import SparseLoCo
 from distsgd.core.choosing import EARLY_INT4, FRAGMENTS, INTEGERS, RANKS, SPARSE, Choice, Facts
 from distsgd.own_loop.auto.costs import Costs, free_bytes
 from distsgd.own_loop.auto.links import Link
-from distsgd.own_loop.flat_model import is_sharded
+from distsgd.own_loop.diagnosis.traffic import foreign_collectives
 from distsgd.own_loop.method import make_method
-from distsgd.own_loop.traffic import foreign_collectives
+from distsgd.own_loop.script.flat_model import is_sharded
 from distsgd.own_loop.worker import LoopWorker
 
 WARM_UP = 2  # steps that are not timed. In the second, DDP arranges its buckets

@@ -14,8 +14,8 @@ from distsgd.core.elastic.peers import PresentPeers
 from distsgd.errors import LoopError
 from distsgd.own_loop.by_speed.loop import UsersLoop
 from distsgd.own_loop.by_speed.schedulers import Schedulers, has_scheduler
+from distsgd.own_loop.diagnosis.traffic import foreign_collectives
 from distsgd.own_loop.steps import Steps
-from distsgd.own_loop.traffic import foreign_collectives
 
 NEEDS_STEPS = (
     "with by_speed, steps() decides which steps this worker takes; write `for step in optimizer.steps(total, "

@@ -11,14 +11,14 @@ from torch.optim import Optimizer
 from distsgd.core.joined import Outcome
 from distsgd.core.survival import check_survives
 from distsgd.errors import LoopError, require
-from distsgd.own_loop.checks import FROZEN
+from distsgd.own_loop.diagnosis.checks import FROZEN
+from distsgd.own_loop.diagnosis.warning import warn
 from distsgd.own_loop.elastic.membership import ElasticLoop
-from distsgd.own_loop.fingerprints import checksum
-from distsgd.own_loop.flat_model import FlatModel, local
 from distsgd.own_loop.method import Method
-from distsgd.own_loop.model_state import plain_names
-from distsgd.own_loop.placing import KERNEL_SWITCHES as KERNEL_SWITCHES
-from distsgd.own_loop.warning import warn
+from distsgd.own_loop.script.fingerprints import checksum
+from distsgd.own_loop.script.flat_model import FlatModel, local
+from distsgd.own_loop.storage.model_state import plain_names
+from distsgd.own_loop.storage.placing import KERNEL_SWITCHES as KERNEL_SWITCHES
 
 MOST_GROUPS = 10  # of frozen parameters with a checksum of their own. Every record of a worker holds them
 

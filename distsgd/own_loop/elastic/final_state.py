@@ -5,12 +5,12 @@ from dataclasses import asdict
 from distsgd.core.elastic.newest import ORIGIN
 from distsgd.core.elastic.packing import State
 from distsgd.core.missed import Missed
-from distsgd.own_loop import pretrained
-from distsgd.own_loop.averaging import Weights, put_average
 from distsgd.own_loop.elastic.side_state import SideState
 from distsgd.own_loop.elastic.trainings import entries_of
-from distsgd.own_loop.flat_model import is_sharded
+from distsgd.own_loop.mean_model.averaging import Weights, put_average
+from distsgd.own_loop.script.flat_model import is_sharded
 from distsgd.own_loop.stepper import Boundary, Stepper
+from distsgd.own_loop.storage import pretrained
 
 
 def complete(stepper: Stepper, side: SideState, loaded: Weights | None, names_weights: bool) -> State:

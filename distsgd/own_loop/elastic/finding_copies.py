@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from torch import Tensor, nn
 from torch.optim import Optimizer
 
-from distsgd.own_loop.flat_model import FlatModel, local
+from distsgd.own_loop.script.flat_model import FlatModel, local
 
 DEPTH = 3  # as in self.ema.shadow_params
 MOST_ITEMS = 16

@@ -8,7 +8,7 @@ from distsgd.core.elastic.settings import PeerSettings
 from distsgd.core.files import Row
 from distsgd.core.meeting.liveness import rewritten
 from distsgd.errors import ConfigError
-from distsgd.own_loop.checks import check_same
+from distsgd.own_loop.diagnosis.checks import check_same
 
 
 def check_before_joining(own: PeerSettings) -> None:

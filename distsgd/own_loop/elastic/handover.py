@@ -19,15 +19,15 @@ from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.survival import replays
 from distsgd.core.torch_shortcuts import is_torchs
 from distsgd.errors import ConfigError
-from distsgd.own_loop.averaging import Weights, own_weights
-from distsgd.own_loop.earlier_rule import continuing
 from distsgd.own_loop.elastic import scalers
 from distsgd.own_loop.elastic.ownership import Ownership
 from distsgd.own_loop.elastic.side_state import SideState
+from distsgd.own_loop.mean_model.averaging import Weights, own_weights
 from distsgd.own_loop.method import AUTO
-from distsgd.own_loop.placing import on_gpu, placed, with_own_switches
-from distsgd.own_loop.sharded_states import with_mesh, without_mesh
 from distsgd.own_loop.stepper import Boundary, Stepper
+from distsgd.own_loop.storage.earlier_rule import continuing
+from distsgd.own_loop.storage.placing import on_gpu, placed, with_own_switches
+from distsgd.own_loop.storage.sharded_states import with_mesh, without_mesh
 
 
 class Stateful(Protocol):

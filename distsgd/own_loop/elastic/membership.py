@@ -30,8 +30,7 @@ from distsgd.core.meeting.client import Client
 from distsgd.core.meeting.store import patiently
 from distsgd.core.script_process import FINISHED, training_number
 from distsgd.errors import ConfigError
-from distsgd.own_loop.averaging import Weights
-from distsgd.own_loop.earlier_rule import comparable
+from distsgd.own_loop.diagnosis.warning import warn
 from distsgd.own_loop.elastic import final_state, fitting, handover, meetings, scalers, sharing, starts
 from distsgd.own_loop.elastic.flags import Flags
 from distsgd.own_loop.elastic.kept_final import KeptFinal
@@ -41,12 +40,13 @@ from distsgd.own_loop.elastic.place import Place
 from distsgd.own_loop.elastic.quorum import Quorum
 from distsgd.own_loop.elastic.trainings import FINAL as FINAL
 from distsgd.own_loop.elastic.trainings import Training, last_training, open_training
-from distsgd.own_loop.peers import NoPeers
+from distsgd.own_loop.mean_model.averaging import Weights
+from distsgd.own_loop.ranks.peers import NoPeers
+from distsgd.own_loop.ranks.together import say
+from distsgd.own_loop.ranks.watch import log
 from distsgd.own_loop.stepper import Stepper
-from distsgd.own_loop.together import say
-from distsgd.own_loop.uploads import Uploads
-from distsgd.own_loop.warning import warn
-from distsgd.own_loop.watch import log
+from distsgd.own_loop.storage.earlier_rule import comparable
+from distsgd.own_loop.storage.uploads import Uploads
 
 T = TypeVar("T")
 UNSAVED = "has not called optimizer.save() yet. Without that, the bucket cannot keep the training if all workers die"

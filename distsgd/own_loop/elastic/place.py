@@ -22,8 +22,8 @@ from distsgd.core.meeting.places import store_at
 from distsgd.core.real import interfaces
 from distsgd.core.survival import check_workers
 from distsgd.errors import ConfigError, require
-from distsgd.own_loop.layout import Layout
-from distsgd.own_loop.watch import log
+from distsgd.own_loop.ranks.layout import Layout
+from distsgd.own_loop.ranks.watch import log
 
 T = TypeVar("T")
 DEFAULT_FOLDER = "elastic-team"

@@ -7,7 +7,7 @@ from distsgd.core.elastic.seats import SILENT_S, living
 from distsgd.core.elastic.settings import named
 from distsgd.core.environment import env
 from distsgd.errors import ConfigError, LoopError
-from distsgd.own_loop.watch import log
+from distsgd.own_loop.ranks.watch import log
 
 BEFORE_TRAINING = "starting", "restarting", "finished"  # the last: between two trainings of one command
 IF_FORWARDED = "If that port is forwarded to this machine, give rank 0 tcp://0.0.0.0:PORT"

@@ -1,7 +1,7 @@
 """Keeps a worker's `Shares` up to date with the members. All its processes call each function between two steps."""
 
 from distsgd.core.elastic.membership import Membership
-from distsgd.own_loop.shares import Shares
+from distsgd.own_loop.data.shares import Shares
 
 NOTE = "data"
 

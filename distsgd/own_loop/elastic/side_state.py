@@ -10,12 +10,12 @@ from torch import Tensor
 
 from distsgd.core.elastic.packing import State
 from distsgd.core.elastic.peers import PresentPeers
-from distsgd.own_loop.averaging import average_copies
 from distsgd.own_loop.elastic.finding_copies import Found, search
-from distsgd.own_loop.fingerprints import fingerprint
-from distsgd.own_loop.flat_model import local, reshard
+from distsgd.own_loop.mean_model.averaging import average_copies
+from distsgd.own_loop.ranks.together import say
+from distsgd.own_loop.script.fingerprints import fingerprint
+from distsgd.own_loop.script.flat_model import local, reshard
 from distsgd.own_loop.stepper import Stepper
-from distsgd.own_loop.together import say
 
 Variables = Callable[[], Mapping[str, Any]]
 

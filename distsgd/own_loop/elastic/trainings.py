@@ -26,10 +26,10 @@ from distsgd.core.files import replacing
 from distsgd.core.meeting.folder import Folder
 from distsgd.core.meeting.store import Store, get_json, patiently
 from distsgd.errors import RunFailedError
-from distsgd.own_loop.fingerprints import checksum
-from distsgd.own_loop.flat_model import FlatModel
-from distsgd.own_loop.model_state import plain_names
-from distsgd.own_loop.pretrained import named_tensors
+from distsgd.own_loop.script.fingerprints import checksum
+from distsgd.own_loop.script.flat_model import FlatModel
+from distsgd.own_loop.storage.model_state import plain_names
+from distsgd.own_loop.storage.pretrained import named_tensors
 
 FINAL = "final.pt"
 WITH_TENSORS = "weights", "pretrained", "side", "copies"  # keys of a final model

@@ -8,7 +8,7 @@ from distsgd.core.joined import SPLIT, TAKES_PART, Joined
 from distsgd.core.script_process import training_number
 from distsgd.errors import require
 from distsgd.own_loop.method import AUTO
-from distsgd.own_loop.split.settings import Settings
+from distsgd.split_batch.settings import Settings
 
 GUESSES = "model", "loader"  # these keys name the variables of a plain script
 

@@ -14,7 +14,7 @@ from torch.utils.data import TensorDataset
 
 from distsgd.core.files import Row
 from distsgd.errors import ConfigError
-from distsgd.own_loop.checks import differences
+from distsgd.own_loop.diagnosis.checks import differences
 
 PACKAGES = "torch", "transformers", "accelerate", "lightning", "pytorch_lightning", "trl", "peft", "diffusers"
 OF_OPTIMIZER = re.compile(r"(\w+ of the )?optimizer\b.*")  # a checkpoint would override these settings

@@ -18,7 +18,6 @@ from distsgd.core.files import read_json, write_json
 from distsgd.core.joined import LONGEST_ERROR, Joined, Outcome, noting_refusals
 from distsgd.core.script_process import exit_unfinished
 from distsgd.errors import ConfigError, LoopError
-from distsgd.own_loop.checkpoints import newest_step
 from distsgd.own_loop.elastic.flags import Flags
 from distsgd.own_loop.elastic.handover import Stateful
 from distsgd.own_loop.elastic.membership import ElasticLoop
@@ -26,6 +25,7 @@ from distsgd.own_loop.joined import description, saved_model
 from distsgd.own_loop.joined.progress import Progress
 from distsgd.own_loop.joined.reporting import FILE_LAG_S, Reporter
 from distsgd.own_loop.joined.sending import Sender
+from distsgd.own_loop.storage.checkpoints import newest_step
 
 FIRST_SAVE_S = 10.0  # after the first step. Each later pause is four times as long, up to --save-every
 FIRST_RETRY_S = 2.0  # after a failed save that keeps the script from exiting. Later pauses double

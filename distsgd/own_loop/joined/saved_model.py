@@ -5,10 +5,10 @@ from pathlib import Path
 
 from distsgd.core.elastic.packing import State
 from distsgd.core.files import read_json
-from distsgd.own_loop import checkpoints, pretrained
 from distsgd.own_loop.elastic.membership import ElasticLoop
 from distsgd.own_loop.elastic.trainings import entries_of, named_weights
-from distsgd.own_loop.saving import KEY
+from distsgd.own_loop.storage import checkpoints, pretrained
+from distsgd.own_loop.storage.saving import KEY
 
 NAMES = "names.pt"
 

@@ -10,10 +10,10 @@ from distsgd.core.elastic.shelf import Shelf
 from distsgd.core.elastic.stored_states import write_state
 from distsgd.core.meeting.store import as_json
 from distsgd.core.network.streams import reason
-from distsgd.own_loop import pretrained
 from distsgd.own_loop.elastic.membership import ElasticLoop
-from distsgd.own_loop.model_state import frozen_keys, join_shards, unwrapped_state
 from distsgd.own_loop.steps import plain_arithmetic
+from distsgd.own_loop.storage import pretrained
+from distsgd.own_loop.storage.model_state import frozen_keys, join_shards, unwrapped_state
 
 FOR_FOLDER = "-folder"  # ends the label of a request for all that `from_pretrained` needs
 

@@ -1,0 +1,1 @@
+"""Shares out the batches among the workers."""

@@ -1,0 +1,1 @@
+"""Finds mistakes in a script, and tells its user."""

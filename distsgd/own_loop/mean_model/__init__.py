@@ -1,0 +1,1 @@
+"""The mean of all workers' models, for an evaluation, a checkpoint or the end."""

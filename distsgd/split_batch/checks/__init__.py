@@ -1,0 +1,1 @@
+"""Makes sure that an added machine computes what the first one does."""

@@ -1,0 +1,1 @@
+"""Finds out whether a batch can be cut without changing its gradient."""

@@ -1,0 +1,255 @@
+"""What a machine knows for dividing its steps, whether it takes orders, gives them, or is in lockstep."""
+
+import math
+from dataclasses import KW_ONLY, dataclass, field
+from functools import reduce
+from operator import or_
+from typing import Any, NamedTuple
+
+from distsgd.algorithms.allreduce import AllReduce
+from distsgd.core.survival import methods_in
+from distsgd.own_loop.auto.chooser import Chooser
+from distsgd.own_loop.ranks.together import say
+from distsgd.own_loop.stepper import Stepper
+from distsgd.split_batch import messages
+from distsgd.split_batch.batch_norm import LEAST_SAMPLES, BatchNorms
+from distsgd.split_batch.checks.checker import Checker
+from distsgd.split_batch.checks.checking import Checks
+from distsgd.split_batch.debts import Debts
+from distsgd.split_batch.exactness import Inexact
+from distsgd.split_batch.lockstep import choice
+from distsgd.split_batch.options import Cutting, Loss, StepOptions
+from distsgd.split_batch.quotas import Balance, Deal, Machine, Step
+from distsgd.split_batch.settings import Settings
+from distsgd.split_batch.speed import Speed
+
+USUAL_TURNS = 8  # of the local steps that "auto" would choose
+PLAIN_WHEN_ALONE = choice.LOCAL, "local_sgd"
+
+
+class Report(NamedTuple):
+    """What each member tells the others."""
+
+    processes: float
+    batch_size: float
+    whole_s: float
+    cut_s: float
+    is_settled: float  # its speed
+    is_new: float  # it has joined since the last deal
+    spent_s: float  # on computing and waiting, per step since the last deal
+    lr: float
+    inexact: float  # only a machine whose script has skipped a batch knows of that at first
+    has_batch_norm: float
+    mark: float = 0.0  # a checksum of its last step's first samples, if it has one
+    has_probes: float = 0.0
+    has_worked: float = 0.0  # see `Speed`
+    may_be_led: float = 0.0
+
+
+@dataclass
+class Agreed:
+    """What all members know. A newcomer gets it with their state."""
+
+    deal: Deal | None = None
+    cutting: Cutting = field(default_factory=Cutting)
+    debts: Debts = field(default_factory=Debts)
+    arrivals: list[int] = field(default_factory=list)  # the members, the newest last
+    is_guess: bool = False  # a speed is unknown, so the next step is dealt anew
+    chosen_for_s: float = 0.0  # the computing time for which "auto" has chosen. 0 if the members have changed since
+    balance: Balance = field(default_factory=Balance)
+    waiting_s: float = math.inf  # in a step of the present members, on average
+    earlier_waiting_s: float = math.inf  # the same before the newest one came
+    was_exact: bool = True  # all that f0c11475 has stored
+    _: KW_ONLY
+    inexact: int = 0  # the `Inexact` of all steps so far
+    has_batch_norm: bool = False  # that is not frozen
+    is_forced: bool = False  # batches are cut although their loss speaks against it
+    checks: Checks = field(default_factory=Checks)
+    is_led: bool = False  # the first machine gives orders. Otherwise all are in lockstep, and deal together
+
+    def __post_init__(self) -> None:
+        self.inexact = self.inexact or (0 if self.was_exact else int(Inexact.UNRECORDED))
+
+    def state_dict(self) -> dict[str, Any]:
+        deal = self.deal and [[*map(list, self.deal.machines)], [*self.deal.step]]
+        parts = {"cutting": [*map(int, self.cutting)], "debts": vars(self.debts), "balance": [*self.balance]}
+        parts["checks"] = vars(self.checks)
+        return vars(self) | parts | {"deal": deal, "was_exact": not self.inexact}
+
+    @classmethod
+    def of(cls, state: dict[str, Any]) -> "Agreed":
+        agreed = cls(**state)
+        agreed.deal = state["deal"] and Deal(tuple(map(Machine._make, state["deal"][0])), Step(*state["deal"][1]))
+        agreed.cutting = Cutting(*state["cutting"])
+        agreed.debts = Debts(**state["debts"])
+        agreed.balance = Balance(*state["balance"])
+        agreed.checks = Checks(**state["checks"]) if "checks" in state else Checks(spared=[*agreed.arrivals])
+        return agreed
+
+
+class Dealer:
+    """One machine's knowledge of that. Nothing here communicates."""
+
+    def __init__(self, stepper: Stepper, terms: StepOptions, settings: Settings, chooser: Chooser | None) -> None:
+        self.stepper = stepper
+        self.options = options = terms  # the released name
+        self.settings = settings
+        self.chooser = chooser
+        self.agreed = Agreed()
+        self.speed = Speed()
+        self.spent_s: list[float] = []  # in each step since the last deal
+        self.machines: list[Machine] = []  # with their latest speeds
+        self.met_at = -1  # the completed steps when the members last changed
+        self.changes = 0  # of the deal or the members
+        self.batch_norms = BatchNorms(stepper.flat.model, options.other_modules)
+        options.other_modules = ()  # the script may want to free them
+        self.mark = 0
+        self.calls = 1  # of `share` in the last step
+        self.chosen_for: set[int] = set()  # the ranks whose links "auto" has measured
+        self.checker = Checker(stepper, settings.check)
+        self.life: object = None  # the name of this machine's membership at its last report
+        self._announced: Deal | None = None
+        self.announcer = messages.Announcer(lambda text: say(stepper, text), stepper.worker.rank)
+
+    @property
+    def own(self) -> Machine:
+        own = self.options.own
+        return Machine(self.stepper.worker.rank, own.processes, own.batch_size, self.speed.whole_s, self.speed.cut_s)
+
+    @property
+    def rounds(self) -> tuple[int, int]:
+        """The method's period, and the steps that its mean takes to arrive."""
+        part = next((each for each in methods_in(self.stepper.method.algorithm) if hasattr(each, "period")), None)
+        return getattr(part, "period", 1), int(getattr(part, "overlap", 0) or 0)
+
+    @property
+    def step(self) -> Step:
+        """Batches count as cuttable until the loss says otherwise."""
+        options = self.options
+        batches = options.shape.processes * (options.shape.accumulation if options.is_free else 1)
+        step = Step(batches, options.shape.batch_size, self._grain, self.rounds[0], options.together, options.is_free)
+        is_one_pass = not (options.is_free or options.allows_larger_pass)
+        step = step._replace(needs_multiples=options.needs_multiples, is_one_pass=is_one_pass)
+        turns = max(step.turns, USUAL_TURNS, 2 * options.together)
+        return step._replace(turns=turns) if self.chooser and step.units == 1 else step
+
+    @property
+    def _grain(self) -> int:
+        options = self.options
+        if self.settings.cut is False or self.agreed.cutting.loss == Loss.JOINT or options.together:
+            return 0
+        if self._spares_batch_norm:
+            return 0
+        return options.grain * (1 if not self.agreed.has_batch_norm else 2 if self.settings.cut else LEAST_SAMPLES)
+
+    @property
+    def _spares_batch_norm(self) -> bool:
+        """Whether batches stay whole because their halves would be too small for BatchNorm."""
+        is_small = 2 * self.options.grain <= self.options.shape.batch_size < 2 * LEAST_SAMPLES * self.options.grain
+        return self.agreed.has_batch_norm and is_small and self.settings.cut is None
+
+    @property
+    def has_probes(self) -> bool:
+        return self.options.has_probes and not (self.options.reads_ahead or self.options.together)
+
+    @property
+    def may_be_led(self) -> bool:
+        """Whether a machine could follow the steps by their gradients, and get samples only when it is on time."""
+        options = self.options
+        method = self.stepper.method
+        is_exact = type(method.algorithm) is AllReduce and method.keeps_workers_equal
+        is_bound = self.settings.quotas or options.reads_ahead or options.together or self.stepper.reduction.sharded
+        return is_exact and options.may_be_led and not is_bound
+
+    @property
+    def repeats_exactly(self) -> bool:
+        """Whether a step can begin again without a trace in the result."""
+        return self.options.may_repeat and self.calls == 1
+
+    @property
+    def is_exact(self) -> bool:
+        return not self.inexact
+
+    @property
+    def inexact(self) -> Inexact:
+        """Why the present steps are not those of the script alone, beyond rounding and random numbers."""
+        agreed = self.agreed
+        deal = agreed.deal
+        method = self.stepper.method
+        is_alone = deal is None or len(deal.machines) == 1
+        is_shared = deal is not None and not is_alone and max(deal.quotas().values()) < 1
+        cuts = deal is not None and deal.step.grain > 0 and (is_shared or deal.spare_samples < 0)
+        has_batch_norm = self.batch_norms.are_live
+        holds = {
+            Inexact.LOCAL_STEPS: not (method.shares_gradients or (is_alone and method.name in PLAIN_WHEN_ALONE)),
+            Inexact.COMPRESSION: method.shares_gradients and not (is_alone or method.keeps_workers_equal),
+            Inexact.JOINED_BATCHES: deal is not None and self._joins_batches(deal),
+            Inexact.FORCED_CUT: cuts and agreed.is_forced,
+            Inexact.BATCH_NORM_PARTS: cuts and has_batch_norm,
+            Inexact.BATCH_NORM_STATISTICS: is_shared and has_batch_norm and not cuts,
+        }
+        return Inexact(sum(reason for reason, does_hold in holds.items() if does_hold))
+
+    def _joins_batches(self, deal: Deal) -> bool:
+        """Return whether a pass has samples of several of the script's batches, and that may change the loss."""
+        if self.options.is_free or deal.step.batches == 1 or self.agreed.cutting.loss in (Loss.MEAN, Loss.SUM):
+            return False
+        parts = deal.parts([[0] * deal.step.batch_size] * deal.step.batches, self.stepper.worker.step)
+        return any(len(own) > 1 for each in parts.values() for own in each)
+
+    def learn(self, reports: dict[int, Report]) -> None:
+        """Note what the members have found out about their scripts."""
+        agreed = self.agreed
+        agreed.inexact = reduce(or_, (int(each.inexact) for each in reports.values()))
+        agreed.inexact |= Inexact.OTHER_RESULT * agreed.checks.was_too_late
+        agreed.has_batch_norm = any(each.has_batch_norm for each in reports.values())
+        self._compare_marks([each.mark for each in reports.values() if each.mark])
+        if agreed.inexact & Inexact.OTHER_LOSS and agreed.cutting.loss != Loss.JOINT and not self.settings.cut:
+            agreed.cutting = Cutting(Loss.JOINT)
+            self.announcer.keep_whole(messages.OTHER_LOSS)
+
+    def name_whole_batches(self, machines: list[Machine]) -> None:
+        if self._spares_batch_norm and len(machines) > 1 and self._would_cut(machines):
+            self.announcer.keep_whole(messages.SMALL_FOR_BATCH_NORM)
+
+    def announce(self) -> None:
+        agreed = self.agreed
+        if agreed.deal and agreed.deal != self._announced and not agreed.is_guess:
+            self._announced = deal = agreed.deal
+            self.announcer.announce(deal, agreed.cutting, agreed.has_batch_norm, self._joins_batches(deal))
+
+    def report(self) -> Report:
+        """Call this once for each deal."""
+        stepper = self.stepper
+        speed = self.speed
+        assert stepper.reduction.transport is not None
+        life = stepper.reduction.transport.membership.name
+        spent_s = sum(self.spent_s) / max(1, len(self.spent_s))
+        is_new = life != self.life
+        state = stepper.inner.lr, self.agreed.inexact, self.batch_norms.are_live, self.mark
+        abilities = self.has_probes, speed.has_worked, self.may_be_led
+        self.mark = 0
+        self.life = life
+        self.spent_s = []
+        return Report(*self.own[1:], speed.is_settled, is_new, spent_s, *state, *abilities)
+
+    def _compare_marks(self, marks: list[float]) -> None:
+        if len({*marks}) < len(marks):
+            self.agreed.inexact |= int(Inexact.SAME_SAMPLES)
+            self.announcer.name_same_samples()
+
+    def wants_to_cut(self, machines: list[Machine]) -> bool:
+        step = self.step
+        best = Deal.best(machines, step)
+        return bool(best.step.grain or self._joins_batches(best) or (step.grain and self.agreed.debts.owed))
+
+    def _would_cut(self, machines: list[Machine]) -> bool:
+        is_cuttable = self.agreed.cutting.loss != Loss.JOINT and not self.options.together
+        return is_cuttable and Deal.best(machines, self.step._replace(grain=self.options.grain)).step.grain > 0
+
+    def take_cutting(self, found: Cutting) -> None:
+        agreed = self.agreed
+        agreed.is_forced = found.loss == Loss.JOINT and bool(self.settings.cut)
+        agreed.cutting = Cutting(Loss.MEAN) if agreed.is_forced else found
+        if agreed.cutting.loss == Loss.JOINT:
+            self.announcer.keep_whole(self.options.why_whole)

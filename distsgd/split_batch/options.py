@@ -1,0 +1,52 @@
+"""What an adapter and a `Split` tell each other."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from enum import IntEnum
+from typing import Any, NamedTuple
+
+from distsgd.split_batch.shape import Shape
+
+
+class Loss(IntEnum):
+    """How the loss of a batch follows from those of its parts."""
+
+    UNKNOWN = 0
+    MEAN = 1  # over samples
+    TOKEN_MEAN = 2
+    SUM = 3
+    JOINT = 4  # it does not, as with in-batch negatives
+
+
+class Cutting(NamedTuple):
+    """What is known of a script's loss. The other fields say which values of a batch are the tokens that count."""
+
+    loss: int = Loss.UNKNOWN
+    tensor: int = 0  # its place in the batch
+    ignored: int = -100
+    skipped: int = 0  # at the start of each sample
+    has_class_weights: int = 0  # each label counts with its class's weight
+
+
+@dataclass(kw_only=True)
+class StepOptions:
+    """A script's steps, and what its adapter can do with them."""
+
+    shape: Shape  # of the run
+    own: Shape  # of this machine's script
+    is_free: bool  # a step may have any number of passes. Otherwise each of the script's batches gets exactly one
+    find_cutting: Callable[[], Cutting]
+    may_repeat: bool = True  # a step, after a failure. Otherwise later steps make up the lost samples
+    may_add_passes: bool = True  # to a step that is free. Each has one backward pass, which only adds to the gradient
+    may_be_led: bool = True  # it can learn of its samples only when their step begins
+    reads_ahead: bool = False  # the script computes a batch that it got before the step began
+    has_probes: bool = False  # its adapter measures the pass that all machines repeat in a checking step
+    needs_graph: bool = False  # the script reads gradients of its inputs
+    grain: int = 1  # see `quotas.Step` for these two
+    together: int = 0
+    needs_multiples: bool = False  # of the grain in each part, as DataParallel does
+    allows_larger_pass: bool = True  # than this machine's batch size
+    why_whole: str = "cutting it may change its gradient, as with in-batch negatives or a Dice loss"
+    other_modules: Sequence[Any] = ()  # that the script may run beside its model, such as a frozen backbone
+    partial: list[str] = field(default_factory=list)  # the script's values that cover only this machine's samples
+    of_loss: list[str] = field(default_factory=list)  # and those that do unless it gets the whole batch's loss
