@@ -117,6 +117,11 @@ class Dealer:
         return Machine(self.stepper.worker.rank, own.processes, own.batch_size, self.speed.whole_s, self.speed.cut_s)
 
     @property
+    def alone_s(self) -> float:
+        """A step's time on this machine alone, or 0 while that is unknown."""
+        return self.step.samples * self.speed.whole_s / self.options.own.processes
+
+    @property
     def rounds(self) -> tuple[int, int]:
         """The method's period, and the steps that its mean takes to arrive."""
         part = next((each for each in methods_in(self.stepper.method.algorithm) if hasattr(each, "period")), None)

@@ -52,6 +52,7 @@ class Job(Run):
         late_s = {rank: draw.uniform(70, 60 + ALONE_S) for rank in added if draw.random() < 0.25}
         faults = [each for each in faults if each.at_s > late_s.get(each.rank, 0)]
         links = {"delay_s": draw.choice([0.001, 0.03, 0.15]), "bandwidth": draw.choice([1e9, 1e5, 4e3])}
+        links["host"] = 0 if links["delay_s"] > 0.1 else draw.choice([0, None])  # a far place costs time even alone
         changes = {"seed": seed, "workers": workers, "faults": faults, "late_s": late_s, "timeout_s": 2000} | links
         is_free = draw.random() < 0.5
         return cls(
@@ -62,6 +63,10 @@ class Job(Run):
             is_free=is_free,
             replay_s=draw.choice([0, 5, 30]),
         )
+
+    def is_excused(self, rule):
+        """An evaluation that takes 30 times as long looks like a hang."""
+        return rule.startswith("a healthy worker was left out") and "stood still" in rule
 
     def after_step(self, participant, split, sleep):
         if split.has_work or participant.completed_steps % EVERY or participant.phase.name == "COMPUTING":
@@ -91,10 +96,10 @@ def test_no_seed_ends_later_than_the_first_machine_alone(seed):
 
 
 def stumbling(is_free=True):
-    """Its added machine seems equal whenever it is timed, and is late whenever it counts."""
+    """Its added machine fails again soon after each return."""
     way = {"shape": SHAPE if is_free else ONE_BATCH, "is_free": is_free}
-    faults = [Fault("stuck", at_s, 6, rank=1) for at_s in range(3, 250, 9)]
-    return Job(replace(TWO, steps=STEPS, step_s=STEP_S, faults=faults), lambda *_: 1, **way)
+    faults = [Fault("stuck", at_s, 15, rank=1) if is_free else Fault("kill", at_s, 1, 1) for at_s in range(9, 250, 9)]
+    return Job(replace(TWO, steps=STEPS, step_s=STEP_S, faults=faults), lambda rank, _: 1 + 4 * (rank > is_free), **way)
 
 
 @pytest.mark.slow
@@ -170,6 +175,5 @@ def test_memory_stays_level_with_a_machine_that_is_always_behind():
 if __name__ == "__main__":
     torch.set_num_threads(1)
     for number in range(*map(int, sys.argv[1:])):
-        job = Job.of(number)
-        job.assert_exact()
+        (job := Job.of(number)).assert_exact()
         print(f"seed {number}: {job.ratio:.3f}", flush=True)

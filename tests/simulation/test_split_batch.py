@@ -52,7 +52,10 @@ class Run:
         self.training = simulate(scenario, self._script)
         self.log = "\n".join(self.training.world.log)
         rule = self.training.broken_rule()
-        assert rule is None, f"{rule}\n{self.log}"
+        assert rule is None or self.is_excused(rule), f"{rule}\n{self.log}"
+
+    def is_excused(self, rule):
+        return False
 
     def after_step(self, participant, split, sleep):
         """The place of evaluations and checkpoints."""

@@ -16,6 +16,7 @@ from distsgd.core.network.streams import reason
 class Lookout:
     def __init__(self, roster: Roster, heartbeats: Heartbeats) -> None:
         self.roster, self.heartbeats, self.rendezvous = roster, heartbeats, roster.settings.rendezvous
+        self._seen: tuple[object, float] | None = None  # the time in a silent leader's record, and when it was read
 
     def keep_looking(self) -> None:
         roster, directory = self.roster, self.roster.directory
@@ -61,10 +62,27 @@ class Lookout:
         elif found != known:
             self.roster.adopt(found, instead_of=known)
 
+    def _may_go_on_without(self, silent: set[str]) -> bool:
+        """A leader that still rewrites its record is alive, and must not be disturbed. Then this worker leaves."""
+        roster = self.roster
+        rank, name = next(iter(roster.view.members.items()), (0, ""))
+        if roster.team is None or name not in silent:
+            self._seen = None
+            return True
+        if (record := self.rendezvous.record(rank)).get("name") != name:
+            return True
+        first_time, since_s = self._seen = self._seen or (record["time"], env.now())
+        if record["time"] != first_time:
+            roster.leave_out([roster.name], "cannot hear the first machine")
+            return False
+        return env.now() - since_s > timing.REWRITTEN_S + 2 * self.rendezvous.store.poll_s
+
     def _store_who_left(self) -> None:
         roster, heartbeats = self.roster, self.heartbeats
         with roster.changed:
             view, stored, silent = roster.view, roster.stored, heartbeats.suspects & heartbeats.silent()
+        if not self._may_go_on_without(silent):
+            return
         staying = {rank: name for rank, name in view.members.items() if name not in silent}
         head_start_s = timing.MAJORITY_FIRST / 2 * roster.settings.detection_s
         if 2 * len(staying) < len(view.members) and roster.outage.was_within(head_start_s):

@@ -53,7 +53,6 @@ class Membership(Roster):
         super().__init__(seat)
         self.drops_stuck = True  # a run that needs all its workers clears this
         self.hanging: Hanging | None = None  # while this worker owns a job
-        self.team: Sequence[str] | None = None  # if only some members share the sums: their names, the leader's first
         self.patience = Patience()
         self.has_nan = False  # in the weights that it would hand over
         self.may_be_alone = False  # once excluded, the worker sees only itself instead of an `ExcludedError`

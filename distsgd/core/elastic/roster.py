@@ -4,7 +4,7 @@ The meeting place decides who leaves and who joins. While it is away, a majority
 never used twice, so the members agree on that by passing on all names that are gone.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 from distsgd.core.elastic import timing
@@ -36,6 +36,7 @@ class Roster:
         self.gone: dict[str, str] = {}  # name -> why
         self.stuck: set[str] = set()  # members that send heartbeats, but have let this one wait for timeout_s
         self.why_stuck = "left"
+        self.team: Sequence[str] | None = None  # if only some members share the sums: their names, the leader's first
         self.outage = Outage(settings)
         self.activity = Activity()
         self.step = self.exchanges = 0  # the worker sets these

@@ -15,6 +15,7 @@ DEBT_STEPS = 1  # one that is on time, but has cost so many steps beyond its cre
 LEAST_DEBT_S = 0.5
 GRACE = 0.25  # of the time that the first machine would need for the late samples
 LEAST_GRACE_S = 0.05  # an operating system may always take so long
+LEAST_BETWEEN_STEPS_S = 0.01
 LEAST_BEFORE_REPEAT_S = 1.0
 RECENT = 8  # steps
 
@@ -47,6 +48,12 @@ class Accounts:
     @property
     def resting(self) -> list[int]:
         return [rank for rank, each in self._all.items() if each.is_resting]
+
+    def may_work(self, rank: int, step_s: float) -> bool:
+        """While all together are in debt, only a machine that could pay for its own miss gets the chance of one."""
+        own = self[rank]
+        are_in_debt = sum(each.credit_s for each in self._all.values()) < -DEBT_STEPS * step_s
+        return not own.is_resting and (own.credit_s > step_s or not are_in_debt)
 
     def pass_time(self, seconds: float, step_s: float) -> None:
         """`step_s` is a step's time on the first machine alone."""

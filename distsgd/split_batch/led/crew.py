@@ -91,8 +91,10 @@ class Crew:
         """Return those that may get samples, once they are on time."""
         doubts = self.dealer.agreed.checks.doubts
         trusted = (each for each in self.members.values() if str(each.rank) not in doubts)
-        awake = (each for each in trusted if not self.accounts[each.rank].is_resting)
-        return [each for each in awake if each.report and each.report.whole_s]
+        return [each for each in trusted if self.may_work(each) and each.report and each.report.whole_s]
+
+    def may_work(self, member: CrewMember) -> bool:
+        return self.accounts.may_work(member.rank, self.dealer.alone_s)
 
     def begin_checks(self) -> list[int]:
         """Return the ranks that must repeat this step's first pass."""
@@ -113,8 +115,9 @@ class Crew:
         member.starved_since_s = min(member.starved_since_s, env.now()) if is_starving else math.inf
         return env.now() - member.starved_since_s > STARVED_S
 
-    def judge(self, first: Machine, alone_s: float) -> None:
+    def judge(self, first: Machine) -> None:
         """Send away those that compute something else, cannot keep up, or cannot help."""
+        alone_s = self.dealer.alone_s
         for member in [*self.members.values()]:
             self._judge_check(member)
         self._judge_weights()

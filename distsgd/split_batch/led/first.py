@@ -12,7 +12,7 @@ from distsgd.own_loop.ranks.together import say
 from distsgd.split_batch.checks.checker import checking_deal
 from distsgd.split_batch.checks.probes import Probe
 from distsgd.split_batch.dealer import Dealer
-from distsgd.split_batch.led.accounts import LEAST_GRACE_S, Accounts
+from distsgd.split_batch.led.accounts import LEAST_BETWEEN_STEPS_S, Accounts
 from distsgd.split_batch.led.advice import HandoverAdvice
 from distsgd.split_batch.led.crew import Crew, CrewMember
 from distsgd.split_batch.led.messages import Closing, Order, OrderKind
@@ -37,7 +37,7 @@ class Forecast(NamedTuple):
     @property
     def between_steps_s(self) -> float:
         """The longest wait for machines that are not there yet. It is what they would save in one step."""
-        return max(min(self.saving_s + 2 * self.link_s, self.alone_s), LEAST_GRACE_S)
+        return max(min(self.saving_s + 2 * self.link_s, self.alone_s), LEAST_BETWEEN_STEPS_S)
 
 
 class FirstMachine:
@@ -56,11 +56,6 @@ class FirstMachine:
         self._late: list[str] = []
         self._was_timed = False
         self._advice = HandoverAdvice(partial(say, dealer.stepper))
-
-    @property
-    def alone_s(self) -> float:
-        own = self.dealer.own
-        return self.dealer.step.samples * own.whole_s / own.processes
 
     @property
     def _own(self) -> Machine:
@@ -87,9 +82,9 @@ class FirstMachine:
         crew.update(known)
         team = self._membership.team or ()
         near = [each for each in crew.members.values() if each.peer.name in team or each.has_computed(step - 1)]
-        near = [each for each in near if not self.accounts[each.rank].is_resting]
+        near = [each for each in near if crew.may_work(each)]
         self._membership.use_team(team[:1] or [self._membership.name], Patience())
-        if self.alone_s and any(each.step < step for each in near):
+        if self.dealer.alone_s and any(each.step < step for each in near):
             self._wait_for(near)
         self._was_timed |= self.dealer.speed.is_settled
         reports = {rank: each.report for rank, each in crew.members.items() if each.report}
@@ -97,7 +92,7 @@ class FirstMachine:
             rank: each if crew.members[rank].step == step else each._replace(mark=0) for rank, each in reports.items()
         }
         self.dealer.learn({self._worker.rank: self.dealer.report()} | marked)
-        crew.judge(self.dealer.own if self._was_timed else self.dealer.own._replace(whole_s=0.0), self.alone_s)
+        crew.judge(self.dealer.own if self._was_timed else self.dealer.own._replace(whole_s=0.0))
 
     def _wait_for(self, members: Sequence[CrewMember]) -> None:
         step = self._worker.step
@@ -140,7 +135,7 @@ class FirstMachine:
         usable = self.crew.usable()
         checked = self.crew.begin_checks()
         agreed.checks.is_running = bool(checked)
-        ready = [each for each in usable if each.step == step] if self.alone_s and not checked else []
+        ready = [each for each in usable if each.step == step] if self.dealer.alone_s and not checked else []
         if not self._was_timed and Deal.best(self.machines(ready), self._step).step.grain:
             ready = []  # only whole batches show what cutting them costs
         dealer.machines = machines = self.machines(ready)
@@ -164,8 +159,8 @@ class FirstMachine:
     def _forecast_of(self, deal: Deal, members: Sequence[CrewMember]) -> Forecast:
         machines = self.machines([each for each in members if each.rank in deal.ranks])
         own = machines[0]
-        own_s = deal.quotas()[own.rank] * self.alone_s * (own.cut_s / own.whole_s if deal.step.grain else 1)
-        return Forecast(self.alone_s, own_s, deal.seconds(machines), max(each.link_s for each in members))
+        own_s = deal.quotas()[own.rank] * self.dealer.alone_s * (own.cut_s / own.whole_s if deal.step.grain else 1)
+        return Forecast(self.dealer.alone_s, own_s, deal.seconds(machines), max(each.link_s for each in members))
 
     def _patience_for(self, deal: Deal, team: Sequence[CrewMember]) -> Patience:
         self._late = []

@@ -113,7 +113,7 @@ class Orders:
     def _pass_time(self) -> None:
         before_s = self._time_s
         self._time_s = env.now()
-        self._accounts.pass_time(self._time_s - before_s, self.first.alone_s)
+        self._accounts.pass_time(self._time_s - before_s, self.dealer.alone_s)
 
     # -- one step ------------------------------------------------------------------------------------------------------
 

@@ -25,7 +25,7 @@ class Data(torch.utils.data.Dataset):
         self.is_held_out = is_held_out
 
     def __len__(self):
-        return 8 if self.is_held_out else len(POINTS)
+        return OPTIONS.get("held_out", 8) if self.is_held_out else len(POINTS)
 
     def __getitem__(self, place):
         reach("reading")
@@ -46,10 +46,15 @@ class Net(nn.Module):
             with Path(OPTIONS.get("passes", "batches")).open("a") as file:
                 print(labels.tolist(), file=file)
             time.sleep(0.1 * Path("../slow").exists() + OPTIONS.get("sample_s", 0) * len(x))
+        else:
+            time.sleep(OPTIONS.get("sample_s", 0) * len(x) * ("held_out" in OPTIONS))
+            print("evaluates a batch")
         if OPTIONS.get("own_noise"):
             x = x + torch.randn(x.shape, generator=self.layers[0].noise)
         with torch.autocast("cpu", enabled=OPTIONS.get("bf16", False)):
             logits = self.layers(x)
+        if OPTIONS.get("keeps_logits"):
+            self.logits = logits
         return {
             "loss": nn.functional.cross_entropy(logits.float(), labels, label_smoothing=OPTIONS.get("smoothing", 0))
         }

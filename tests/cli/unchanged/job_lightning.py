@@ -18,7 +18,7 @@ class Module(lightning.LightningModule):
 
     def validation_step(self, batch):
         self.log("held_out", loss := self.net(**batch)["loss"], batch_size=job.BATCH)
-        job.report(self.current_epoch, loss.item())
+        job.report(self.current_epoch, float(self.net.logits.sum() if OPTIONS.get("keeps_logits") else loss))
         self.trainer.should_stop |= self.current_epoch == OPTIONS.get("ends_at")
 
     def configure_optimizers(self):

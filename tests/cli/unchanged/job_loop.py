@@ -33,7 +33,9 @@ with open("out/open.csv", "w") as open_log:  # noqa: PTH123
             total += loss.item()
         model.eval()
         with torch.no_grad():
-            [held_out_loss] = [model(**batch)["loss"].item() for batch in held_out]
+            losses = [model(**batch)["loss"].item() for batch in held_out]
+        assert len(losses) == len(held_out) or not OPTIONS.get("counts_batches")
+        held_out_loss = sum(losses) / len(losses)
         history.append(held_out_loss)
         job.report(epoch, held_out_loss)
         print(epoch, total, sep=",", file=open_log, flush=True)
