@@ -26,7 +26,9 @@ def freeze_for_some_steps(machines, frozen, first):
 @pytest.mark.parametrize("adapter", [*FRAMEWORKS, "trl", "pytorch"])
 def test_a_machine_comes_late_and_freezes_and_then_the_first_is_killed(machines, adapter):
     """The samples have unequal numbers of tokens, and one layer is unused."""
-    words = command(adapter, epochs=14, has_unused=True)
+    words = command(
+        adapter, epochs=10, has_unused=True, **({"batch": 12, "accumulation": 1} if adapter == "pytorch" else {})
+    )
     expected = alone(machines, words)
     first = machines.join(words, *EXACT, **PACE)
     machines.until_batches(first, 6)
@@ -45,7 +47,7 @@ def test_a_machine_comes_late_and_freezes_and_then_the_first_is_killed(machines,
 @pytest.mark.parametrize("adapter", ["trainer", "accelerate"])
 def test_a_machine_of_several_processes_freezes_or_goes_on_alone(machines, adapter, processes):
     def words(count):
-        return command(adapter, count, epochs=8, accumulation=2 * processes[0] // count)
+        return command(adapter, count, epochs=8, accumulation=4 * processes[0] // count)
 
     expected = alone(machines, words(processes[0]))
     first, second = (machines.join(words(count), *EXACT, *BOTH, **PACE) for count in processes)
