@@ -24,7 +24,7 @@ NEEDED = {  # by feature and by owner. An owner is a path, a class to call, or a
     },
     "precision=auto": {"torch._dynamo.config": "suppress_errors"},
     "DistributedOptimizer": {
-        "torch.utils._pytree": "keystr tree_leaves_with_path tree_map_with_path",
+        "torch.utils._pytree": "keystr tree_flatten tree_leaves_with_path tree_map_with_path tree_unflatten",
         "torch.utils._python_dispatch": "TorchDispatchMode is_traceable_wrapper_subclass",
         "torch.nn.Module()": "_non_persistent_buffers_set _register_load_state_dict_pre_hook",
         "torch._C": "_current_autograd_node",

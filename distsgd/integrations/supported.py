@@ -29,7 +29,7 @@ LIGHTNING = Support(
     needed_for_elastic="""_run _checkpoint_connector _logger_connector strategy._optimizers fit_loop._data_fetcher
         fit_loop._combined_loader fit_loop._can_stop_early fit_loop._should_accumulate
         fit_loop.epoch_loop._batches_that_stepped fit_loop.epoch_loop._build_kwargs fit_loop.epoch_loop._results
-        fit_loop.epoch_loop.automatic_optimization._training_step""",
+        fit_loop.epoch_loop.automatic_optimization._training_step fit_loop.epoch_loop.val_loop._evaluation_step""",
 )
 SUPPORTED: Mapping[str, Support] = {
     "transformers": Support(

@@ -270,7 +270,7 @@ class Participant:
             shape = agreed_shape(own, launcher)
             split = self.split(terms_of(shape, own, self.processes.are_sharded), Settings.of(launcher.settings))
             sampling = SplitSampling(split, self._stepper, sampler)
-            sampler.split_by(sampling.batches, shape)
+            sampler.split_by(sampling.batches, shape.samples, shape.accumulation, shape.processes)
             self._offer = sampling.offer
         return sampler
 

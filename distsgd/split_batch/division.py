@@ -99,7 +99,7 @@ class Division:
         own = parts.get(self._worker.rank, [[]] * options.own.processes)
         work = Work.of(own, self._process, batches, len(owed), options)
         may_cut = dealer.agreed.cutting.loss != Loss.UNKNOWN and dealer.step.grain
-        if self._worker.rank not in parts and may_cut:  # a script runs its forward pass even without samples
+        if dealer.agreed.is_led and may_cut and not any(own):  # a script runs its forward pass even without samples
             work = work._replace(batches=[each[: max(2, dealer.step.grain)] for each in work.batches])
         return parts, work
 

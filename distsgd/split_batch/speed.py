@@ -15,6 +15,7 @@ class Speed:
 
     def __init__(self) -> None:
         self.round_steps = 1  # a loader's workers deliver so many batches at once, so one measurement is their mean
+        self.reading_s = 0.0  # that they need for a sample
         self.forget()
 
     def forget(self) -> None:
@@ -38,7 +39,7 @@ class Speed:
     @property
     def whole_s(self) -> float:
         whole_s = median_low(self._recent or [0.0]) / (self._penalty if self._is_cut else 1)
-        return min(whole_s, self._before_cutting_s or whole_s)
+        return whole_s and max(min(whole_s, self._before_cutting_s or whole_s), self.reading_s)
 
     @property
     def cut_s(self) -> float:
@@ -62,7 +63,7 @@ class Speed:
             self._round = []
 
     def _measure(self, sample_s: float) -> None:
-        self._recent.append(max(sample_s, 1e-9))
+        self._recent.append(max(sample_s, self.reading_s, 1e-9))
         last = [*self._recent][-2:]
         usual_s = median_low(self._recent)
         if min(last) > JUMP * usual_s or JUMP * max(last) < usual_s:

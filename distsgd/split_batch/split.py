@@ -280,7 +280,8 @@ class Split:
     def note_inexact(self, reason: Inexact = Inexact.UNRECORDED) -> None:
         self.dealer.agreed.inexact |= int(reason)
 
-    def note_loader(self, workers: int, has_restarted: bool) -> None:
+    def note_loader(self, workers: int, sample_s: float, has_restarted: bool) -> None:
+        self.dealer.speed.reading_s = sample_s
         self.dealer.speed.round_steps = max(
             1, workers // (self.options.own.accumulation if self.options.is_free else 1)
         )

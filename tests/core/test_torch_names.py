@@ -40,13 +40,15 @@ OPTIONAL = {  # the code has a fallback for these, or only recognizes them. An o
     "torch._C._functions.BinaryCrossEntropyWithLogitsBackward0": "_saved_pos_weight",
     "torch.nn.parallel.distributed": "_DDPSink",
     "torch.utils.data.dataloader": "_next_data _num_yielded _reset _shutdown_workers",
+    "torch.utils.data": "_utils",
+    "torch.utils.data._utils.fetch": "_MapDatasetFetcher",
     "torch._compile": "__dynamo_disable",
     "torch._dynamo.eval_frame.OptimizedModule": "_orig_mod",
     "torch.Tensor": "_lazy_clone _is_view _version",
     "torch.UntypedStorage": "_cdata",
     "torch.autograd": "_get_sequence_nr",
     "torch.amp.GradScaler": "_step_supports_amp_scaling",
-    "torch.nn.Module": "_buffers _metadata",
+    "torch.nn.Module": "_buffers _forward_hooks _metadata",
     "torch.optim.Optimizer": "_optimizer_step_pre_hooks _optimizer_step_post_hooks",
     "torch.optim.lr_scheduler": "_wrapped_by_lr_sched _milestones",
     "torch.nn.parallel.DistributedDataParallel": """
@@ -80,7 +82,7 @@ def used():
     found, ours = {}, set()
     for path in {path for folder in FOLDERS.split() for path in (ROOT / folder).rglob("*.py")}:
         text = path.read_text()
-        counts = path.name != "torch_names.py" and ("torch" in text or "own_loop" in text)
+        counts = path.name != "torch_names.py" and any(each in text for each in ("torch", "own_loop", "split_batch"))
         nodes = [*ast.walk(ast.parse(text))]
         ours |= (here := {name for node in nodes for name in defined_by(node)})
         for node in nodes if counts else ():

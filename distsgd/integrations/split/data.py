@@ -10,6 +10,7 @@ import torch
 from distsgd.errors import require
 from distsgd.integrations.elastic.sources import Peekable, Streamed, length_of, parts_of, stop_reading, with_own_batches
 from distsgd.integrations.split.order import CPU, SampleOrder
+from distsgd.integrations.split.worker_times import WorkerTimes
 from distsgd.participant.participant import Participant
 from distsgd.split_batch.quotas import Batch
 from distsgd.split_batch.split import Split
@@ -32,6 +33,9 @@ class IndexedData:
         vars(self.loader)["rng_types"] = None
         self.repeats: int = max(getattr(each, "repeat_count", 1) for each in self._samplers)
         self.workers: int = self._inner.num_workers
+        self._times = WorkerTimes(self.workers, self._inner.worker_init_fn) if self.workers else None
+        if self._times:
+            vars(getattr(self.loader, "base_dataloader", self.loader))["worker_init_fn"] = self._times
         self.has_groups = any(getattr(each, "mini_repeat_count", 1) > 1 for each in self._samplers)
         self._samples = length_of(self._inner.dataset) or len(loader)
         self._is_plain = True  # the planned batches are the script's own
@@ -48,6 +52,11 @@ class IndexedData:
         if size := getattr(outer, "batch_size", None):
             return int(size // (processes if getattr(outer, "split_batches", False) else 1))
         return int(-(-self._samples // (len(outer) * processes)))
+
+    @property
+    def sample_s(self) -> float:
+        """The least time for one sample, because the workers need it."""
+        return self._times.sample_s if self._times else 0.0
 
     def state_dict(self) -> dict[str, Any]:
         return self.order.state_dict() | {"samples": self._samples}
@@ -122,6 +131,7 @@ class StreamedData:
     has_groups = False
     order = None
     workers = 0
+    sample_s = 0.0
 
     def __init__(self, loader: Any) -> None:
         self.loader = loader

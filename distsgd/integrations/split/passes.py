@@ -140,7 +140,7 @@ class Passes:
         self._forecast = lambda: self.split.forecast(steps_from(first + count))
         self.probing = Probing(self.split, self.data, work.probe) if work.probe else None
         has_restarted = self.data.expect(work.batches, self._forecast, self.split.is_plain)
-        self.split.note_loader(self.data.workers, has_restarted)
+        self.split.note_loader(self.data.workers, self.data.sample_s, has_restarted)
         self.accumulated = min(count, end - first)
         self.left = len(work.batches)
         self.current = None

@@ -10,7 +10,6 @@ from distsgd.core.seeds import stream_seed
 from distsgd.errors import require
 from distsgd.own_loop.data.shares import Shares
 from distsgd.own_loop.ranks.layout import Layout
-from distsgd.split_batch.shape import Shape
 
 
 class NumberedBatches:
@@ -66,14 +65,16 @@ class SharedSampler:
     def __iter__(self) -> Iterator[list[int]]:
         return self._source()
 
-    def split_by(self, source: Callable[[], Iterator[list[int]]], shape: Shape) -> None:
-        """Take the batches from a split batch, whose steps have this shape. This is internal, like the next method."""
+    def split_by(
+        self, source: Callable[[], Iterator[list[int]]], per_step: int, accumulation: int, processes: int
+    ) -> None:
+        """Take the batches from a split batch, with `per_step` samples. This is internal, like the next method."""
         self._source = source
-        self.steps_per_epoch = steps = math.ceil(self._samples / shape.samples)
+        self.steps_per_epoch = steps = math.ceil(self._samples / per_step)
 
         def epoch(number: int) -> torch.Tensor:
-            samples = self._order(number)[torch.arange(steps * shape.samples, device="cpu") % self._samples]
-            return samples.view(steps, shape.accumulation, shape.processes, -1).transpose(1, 2).flatten(2)
+            samples = self._order(number)[torch.arange(steps * per_step, device="cpu") % self._samples]
+            return samples.view(steps, accumulation, processes, -1).transpose(1, 2).flatten(2)
 
         self._whole_steps = NumberedBatches(epoch, steps)
 

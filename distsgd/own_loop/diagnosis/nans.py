@@ -69,8 +69,10 @@ class Nans:
 
     def read(self) -> None:
         sums, self._sums = self._sums, []
-        for step, cause, total in sums:
-            is_finite = cmath.isfinite(total.item())
+        totals = [total.to(sums[0][2].device) for *_, total in sums]
+        values = torch.stack(totals).tolist() if sums[1:] else [each.item() for each in totals]  # a GPU waits only once
+        for (step, cause, _), value in zip(sums, values, strict=True):
+            is_finite = cmath.isfinite(value)
             if cause == Cause.GRADIENT:
                 self._bad_gradient = self._bad_gradient if is_finite else step
             elif is_finite:
