@@ -344,8 +344,8 @@ class Participant:
     def show_average(self, *copies: Copy) -> None:
         """Put the mean of the machines that come here into the model, until the next `begin_step`."""
         if not (self.shows_average or self.is_over):
-            if self._split and self.phase is Phase.COMPUTING:
-                self._split.wait_longer()
+            if self._split and self.phase is Phase.COMPUTING and not self._split.options.is_free:
+                self.wait_longer()  # in a repeat of this step, the script would evaluate again
             self._waiting(partial(self._average.show, copies))
             self.draw_alike(True)
 
@@ -371,6 +371,16 @@ class Participant:
             return value if self.phase is Phase.BEHIND else self._split.value_of_first(value)
         self._heard_owner_at = self._worker.step
         return next((each for rank, each in self.gather(value).items() if rank == self.owner), value)
+
+    def wait_for_all(self, is_needed: bool) -> None:
+        """Call this after the last step. If it `is_needed` on the first machine, later meetings leave nobody out."""
+        if self._split and not self.is_over:
+            self._split.wait_for_all(is_needed)
+
+    def wait_longer(self) -> None:
+        """Let the first machine wait for those that are with it now, however long they take."""
+        if self._split and not self.is_over:
+            self._split.wait_longer()
 
     def _waiting(self, meet: Callable[[], T]) -> T:
         """A split batch is judged by all the time that the others cost."""

@@ -1,6 +1,7 @@
 """What a machine knows for dividing its steps, whether it takes orders, gives them, or is in lockstep."""
 
 import math
+import sys
 from dataclasses import KW_ONLY, dataclass, field
 from functools import reduce
 from operator import or_
@@ -104,6 +105,7 @@ class Dealer:
         self.batch_norms = BatchNorms(stepper.flat.model, options.other_modules)
         options.other_modules = ()  # the script may want to free them
         self.mark = 0
+        self.total = sys.maxsize  # of steps
         self.calls = 1  # of `share` in the last step
         self.chosen_for: set[int] = set()  # the ranks whose links "auto" has measured
         self.checker = Checker(stepper, settings.check)

@@ -1,7 +1,6 @@
 """Turns the present deal and a step's batches into this process's work."""
 
 import math
-import sys
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
 
@@ -23,7 +22,6 @@ class Division:
     def __init__(self, dealer: Dealer, process: int) -> None:
         self.dealer = dealer
         self.options = dealer.options
-        self.total = sys.maxsize  # of steps
         self.earlier: Deal | None = None  # by which the step was divided, unless that is the present one
         self._worker = dealer.stepper.worker
         self._process = process
@@ -107,7 +105,7 @@ class Division:
         """More passes only take time, but a larger pass needs memory, and may change the loss."""
         usual = self.dealer.step
         if self.options.is_free and not usual.together:
-            steps_left = max(1, self.total - step)
+            steps_left = max(1, self.dealer.total - step)
             return math.ceil(max(MADE_UP * usual.samples, debts.samples / steps_left))
         wanted = usual.grain and usual.grain * math.ceil(MADE_UP * usual.samples / usual.grain)
         deal = self.dealer.agreed.deal

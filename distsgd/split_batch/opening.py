@@ -59,11 +59,11 @@ class Opening:
         dealer = self.dealer
         return dealer.agreed.deal is None and dealer.may_be_led and dealer.chooser is None
 
-    def open(self, total: int, is_repeat: bool) -> bool:
+    def open(self, is_repeat: bool) -> bool:
         """Return False if the step cannot begin yet. The machine must then pass the top of its loop again."""
         dealer = self.dealer
         if not self.orders.are_given and self._lockstep.stays_alone():
-            self._standby.publish(dealer.machines, dealer.step, total)
+            self._standby.publish(dealer.machines, dealer.step, dealer.total)
             return True
         with plain_arithmetic(self._stepper.flat.device), self._stepper.watch:
             order = self._agree(is_repeat)
@@ -71,7 +71,7 @@ class Opening:
             self._turn_away(order)
             return False
         if dealer.speed.is_settled and not dealer.agreed.is_guess and (self.orders.leads or not self.orders.are_given):
-            self._standby.publish(dealer.machines, dealer.step, total)
+            self._standby.publish(dealer.machines, dealer.step, dealer.total)
         return True
 
     def _agree(self, is_repeat: bool) -> Order:
@@ -152,7 +152,7 @@ class Opening:
             dealer.speed.forget()
 
     def _refuse(self, problem: str) -> NoReturn:
-        is_suspect = self.orders.added.doubts_itself
+        is_suspect = self.orders.added.doubts > 0
         self.loop.withdraw("computes something else")
         if is_suspect:  # its launcher starts it again
             raise LoopError(f"this machine {problem}")

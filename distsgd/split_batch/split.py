@@ -72,6 +72,7 @@ class Split:
         self._past = Past(partial(say, loop.stepper))
         self._attempt: Attempt | None = None
         self._before_repeat: list[Any] | None = None  # the shared objects' states
+        self._short_evaluations = 0
         self._idle_steps = 0  # of the first machine in a row
         loop.use_split_batch(self.orders)
         loop.settings |= {"step": str(options.shape), "quotas": str([*settings.quotas]), "cut": str(settings.cut)}
@@ -189,7 +190,7 @@ class Split:
 
     def expect(self, total: int) -> None:
         """Note the number of all steps."""
-        self._division.total = total
+        self.dealer.total = total
 
     def needs_trial(self) -> bool:
         return self._opening.needs_trial()
@@ -205,7 +206,7 @@ class Split:
     def begin_step(self, is_repeat: bool = False) -> bool:
         """Get the step's deal. Return False if this machine must first pass the top of its loop again, as to join."""
         self._savings.update()
-        return self._opening.open(self._division.total, is_repeat)
+        return self._opening.open(is_repeat)
 
     def of_first(self, numbers: Tensor) -> Tensor:
         """Return the first machine's whole numbers."""
@@ -231,13 +232,21 @@ class Split:
     def scores_of_first(self) -> Any:
         return self.orders.last.details.get("scores")
 
-    def note_short_evaluation(self) -> None:
-        self.orders.added.doubts_itself = self._closer.rates.is_explained = True
+    def note_short_evaluation(self, has_left_traces: bool = False) -> None:
+        """The script may train by its false result. So the machine is checked after the first, second, fourth ..."""
+        self._short_evaluations += 1
+        self._closer.rates.is_explained = True
+        self.orders.added.doubts += has_left_traces or self._short_evaluations.bit_count() == 1
 
     def wait_longer(self) -> None:
-        """Note that the script evaluates inside its step. It would do so again if it had to repeat that."""
-        if self.leads and not self.options.is_free:
+        """Lift the limit on the first machine's waits, until the next step begins or is closed."""
+        if self.leads:
             self._loop.lifecycle.membership.patience = Patience()
+
+    def wait_for_all(self, is_needed: bool) -> None:
+        """End the training in lockstep, if that `is_needed` on the first machine."""
+        if self.is_led and self.value_of_first(is_needed and self.leads):
+            self.orders.end_in_lockstep()
 
     # -- inside a step -------------------------------------------------------------------------------------------------
 

@@ -14,6 +14,9 @@ from scenarios import KINDS, VARIANTS, Fault
 from test_split_batch import SHAPE, TWO, Run
 from test_undone_fixes import undone
 
+from distsgd.core.elastic.backlog import StateCopy
+from distsgd.core.environment import env
+from distsgd.integrations.elastic.best_files import share_files
 from distsgd.split_batch.led.accounts import Accounts
 from distsgd.split_batch.led.crew import Crew
 from distsgd.split_batch.led.first import FirstMachine
@@ -135,6 +138,52 @@ def test_a_slow_first_machine_says_what_handing_over_would_gain():
     job = Job(replace(TWO, steps=STEPS, step_s=STEP_S), lambda rank, _: 0.25 if rank else 1)
     assert "worker 0 is 4.0 times slower than machine 1" in job.log or "worker 0 is 4.1 times slower" in job.log
     assert "To hand the job over" not in Job(replace(TWO, steps=STEPS, step_s=STEP_S), lambda *_: 1).log
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("size", "late_s"), [(1000, 0), (1000, 3), (5_000_000, 0)])
+def test_the_first_machine_waits_for_a_best_checkpoint_that_it_lacks(tmp_path, size, late_s):
+    class Keeping(Run):
+        def ends_here(self, participant):
+            if participant.completed_steps == self.scenario.steps:
+                (folder := tmp_path / str(participant.rank)).mkdir()
+                if participant.rank:
+                    (folder / "best").write_bytes(b"x" * size)
+                    env.sleep(late_s)
+                share_files(participant, folder, [*folder.iterdir()])
+            return False
+
+    Keeping(replace(TWO, steps=12, bandwidth=1e6))
+    assert (tmp_path / "0/best").read_bytes() == b"x" * size
+
+
+LATE = replace(TWO, steps=300, step_s=1.0, late_s={1: 80}, timeout_s=2000, values=20_000)
+
+
+@pytest.mark.slow
+def test_a_machine_joins_although_the_copy_of_the_state_takes_longer_than_a_step(monkeypatch):
+    copy = StateCopy.of
+
+    def slowly(state):
+        env.sleep(0.1 if "gradients" in state else 1.5)
+        return copy(state)
+
+    monkeypatch.setattr(StateCopy, "of", slowly)
+    assert Run(LATE).speedup(200) > 1.9
+
+
+@pytest.mark.slow
+def test_a_machine_catches_up_after_a_replay_of_many_steps():
+    run = Run(LATE, replay_s=12)
+    assert "too far behind" not in run.log
+    assert run.speedup(200) > 1.9
+
+
+@pytest.mark.slow
+def test_auto_chooses_again_for_a_machine_that_comes_back():
+    changes = {"settings": {"total_steps": 80}, "steps": 80, "values": 40_000, "bandwidth": 5e5}
+    run = Run(replace(TWO, method="auto", faults=[Fault("kill", 40, 10, 1)], **changes))
+    assert run.speedup(60) > 1.8
 
 
 class AlwaysBehind(Run):

@@ -43,6 +43,7 @@ def share_files(
     """
     processes = participant.processes
     sizes = processes.of_first({path.name: path.stat().st_size for path in own})
+    participant.wait_for_all(is_needed=not sizes)
     offers = participant.gather(sizes)
     if find and not any(offers.values()):
         found = _copied(participant, find(), folder) if processes.rank == 0 else []
@@ -51,6 +52,7 @@ def share_files(
         if not sizes:
             participant.say(f"LACKS THE BEST CHECKPOINT in {folder}, and so do all machines that are present")
         return False
+    participant.wait_longer()
     source = min(rank for rank in offers if offers[rank])
     participant.say(f"copies the best checkpoint {'to the others' if sizes else f'from worker {source}'}")
     try:

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 from torch import nn
@@ -12,6 +13,9 @@ from distsgd.integrations.patching import surround, surrounded
 from distsgd.integrations.script_loop import shortening
 from distsgd.integrations.split.evaluation import Evaluation
 from distsgd.integrations.split.passes import Passes
+from distsgd.integrations.split.side_effects import trace_of
+
+OWN = {"training", "_current_fx_name", "_metric_attributes"}  # Lightning sets these in each validation
 
 
 class SharedValidation:
@@ -25,6 +29,8 @@ class SharedValidation:
         self._patches = ExitStack()
         self._loaders: set[int] = set()  # of which this machine has computed a batch
         self._is_inside = False  # a call of the model
+        self._logs = SimpleNamespace(count=0)  # logging is a side effect too
+        self._before: object = None  # the module, when the validation began
         surround(self._loop, "_evaluation_step", self._step)
 
     def begin(self, passes: Passes) -> None:
@@ -37,8 +43,10 @@ class SharedValidation:
         self._loaders = set()
         if evaluation.is_added and not shortening.is_allowed():
             self._evaluation = None
-        elif evaluation.is_shared:
+        self._before = self._module_trace()
+        if self._evaluation and evaluation.is_shared:
             module = self.trainer.lightning_module
+            self._patches.enter_context(surrounded(module, "log", self._log))
             trained = {*passes.split.parameters}
             for each in (module, *module.children()):
                 if not trained.isdisjoint(each.parameters()):
@@ -49,7 +57,23 @@ class SharedValidation:
         self._patches.close()
         if self._evaluation and self._passes:
             MUTING.follow(self._passes.participant)
+            if self._evaluation.is_added and self._is_partial:
+                self._passes.split.note_short_evaluation(has_left_traces=self._module_trace() != self._before)
         self._evaluation = None
+
+    @property
+    def _is_partial(self) -> bool:
+        return bool(self.trainer.num_val_batches != [1])
+
+    def _module_trace(self) -> object:
+        """A module may set a weight of its loss by what it has validated."""
+        is_needed = self._evaluation is not None and self._evaluation.is_added
+        modules = self.trainer.lightning_module.modules() if is_needed else ()
+        return [trace_of([each for key, each in vars(module).items() if key not in OWN]) for module in modules]
+
+    def _log(self, log: Callable[..., None], *arguments: Any, **options: Any) -> None:
+        self._logs.count += 1
+        log(*arguments, **options)
 
     def _step(self, step: Callable[..., None], batch: Any, number: int, loader: int, *rest: Any) -> None:
         """A module's hooks may fail after a loader without any batch."""
@@ -61,7 +85,7 @@ class SharedValidation:
         if evaluation.begin_batch() or is_needed:
             self._loaders.add(loader)
             step(batch, number, loader, *rest)
-        if evaluation.is_added and self._passes and self.trainer.num_val_batches != [1]:
+        if evaluation.is_added and self._passes and self._is_partial:
             shortening.note(self._passes.participant)
         if evaluation.is_done and is_last_loader and loader in self._loaders:
             raise StopIteration  # Lightning's own way to leave its loop
@@ -73,6 +97,6 @@ class SharedValidation:
             return call(*given, **named)
         self._is_inside = True
         try:
-            return evaluation.result(partial(call, *given, **named), (given, named), module.modules())
+            return evaluation.result(partial(call, *given, **named), (given, named), [self._logs, *module.modules()])
         finally:
             self._is_inside = False

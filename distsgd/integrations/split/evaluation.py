@@ -4,20 +4,19 @@ It only leaves out a call of the model if another machine has made the same call
 """
 
 import zlib
-from collections.abc import Callable, Iterable, Mapping, Sized
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar
 
 import torch
-from torch import Tensor, nn
+from torch import Tensor
 from torch.utils._pytree import tree_flatten, tree_leaves, tree_map_only, tree_unflatten
 
-from distsgd.core.torch_shortcuts import version
+from distsgd.integrations.split.side_effects import PLAIN, trace_of
 from distsgd.own_loop.script import random_states
 from distsgd.own_loop.script.fingerprints import fingerprint
 from distsgd.split_batch.split import Split
 
 T = TypeVar("T")
-PLAIN = bool, int, float, str, type(None)
 
 
 class Evaluation:
@@ -86,10 +85,7 @@ class Evaluation:
         return [tree_unflatten([each.to(device) if torch.is_tensor(each) else each for each, device in pairs], form)]
 
     def _traces(self, inputs: Any, objects: list[object]) -> object:
-        """Return what a call with side effects would change, such as a loss that a layer keeps for later."""
-        members = [each for owner in objects for each in (*vars(owner).values(), *_buffers_of(owner))]
-        values = [*_leaves_of(inputs), *members]
-        return random_states.comparable(self._device), [*map(_trace_of, values)]
+        return random_states.comparable(self._device), trace_of(_leaves_of(inputs)), [*map(trace_of, objects)]
 
 
 def _leaves_of(inputs: Any) -> list[Any]:
@@ -98,17 +94,5 @@ def _leaves_of(inputs: Any) -> list[Any]:
     return [leaf for each in leaves for leaf in (_leaves_of(dict(each)) if isinstance(each, Mapping) else [each])]
 
 
-def _buffers_of(owner: object) -> Iterable[Tensor]:
-    return owner.buffers(recurse=False) if isinstance(owner, nn.Module) else ()
-
-
 def _has_hooks(owner: object) -> bool:
     return bool(getattr(owner, "_forward_hooks", None))
-
-
-def _trace_of(value: object) -> object:
-    if isinstance(value, Tensor):
-        return id(value), not value.is_inference() and version(value)
-    if type(value) in PLAIN:
-        return repr(value)
-    return id(value), isinstance(value, list | dict | set) and isinstance(value, Sized) and len(value)

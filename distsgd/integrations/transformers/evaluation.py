@@ -1,5 +1,6 @@
 """A `Trainer`'s evaluations under a split batch. Added machines compute some batches, and get the metrics."""
 
+import json
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -20,9 +21,10 @@ class DoneError(Exception):
 
 
 def needs_only_metrics(trainer: Any) -> bool:
-    """A subclass may go on with the predictions."""
+    """A subclass may go on with the predictions, and a function for metrics by batch keeps its sums until the last."""
     methods = type(trainer).evaluate, type(trainer).evaluation_loop
-    return all(each.__module__.partition(".")[0] in LIBRARIES for each in methods)
+    is_usual = all(each.__module__.partition(".")[0] in LIBRARIES for each in methods)
+    return is_usual and not trainer.args.batch_eval_metrics
 
 
 def evaluate_together(trainer: Any, split: Split, loader: Any, evaluate: Callable[[], Any]) -> Any:
@@ -34,17 +36,19 @@ def evaluate_together(trainer: Any, split: Split, loader: Any, evaluate: Callabl
         output = None if evaluation.is_done else evaluate()
     if not evaluation.is_added:
         assert output is not None
-        numbers = {key: each if type(each) is int else float(each) for key, each in _numbers_in(output.metrics)}
-        split.value_of_first([numbers, output.num_samples])
+        split.value_of_first(_as_json([output.metrics, output.num_samples]))
         return output
     stop_reading(loader)
-    if (found := split.value_of_first(None)) is None:  # the first machine is lost
+    if (found := split.value_of_first(None)) is None:  # the first machine is lost, or has unusual metrics
         return evaluate()
     return EvalLoopOutput(None, None, *found)
 
 
-def _numbers_in(metrics: dict[str, Any]) -> list[tuple[str, Any]]:
-    return [(key, each) for key, each in metrics.items() if hasattr(each, "__float__") and not getattr(each, "ndim", 0)]
+def _as_json(value: Any) -> Any:
+    """Return None if that is impossible."""
+    with suppress(TypeError, AttributeError):
+        return json.loads(json.dumps(value, default=lambda each: each.tolist()))
+    return None
 
 
 def _prediction_step(

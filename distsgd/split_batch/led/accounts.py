@@ -27,6 +27,9 @@ class Account:
     credit_s: float = 0.0
     is_resting: bool = False  # it has missed a step, and gets no work until its credit has recovered
     forgiven_s: float = 0.0  # the debt with which it began to rest
+    is_joining: bool = False  # it has not worked since it was let in
+    joining_s: float = 0.0  # what that has cost. It is no debt, but puts off the machine's next return
+    pause_s: float = 0.0  # until then
     cost_s: float = 0.0  # the largest recent charge
     waits_s: deque[float] = field(default_factory=lambda: deque(maxlen=RECENT))
 
@@ -46,8 +49,25 @@ class Accounts:
         return self._all[rank]
 
     @property
-    def resting(self) -> list[int]:
-        return [rank for rank, each in self._all.items() if each.is_resting]
+    def held_back(self) -> list[int]:
+        """The machines that must not join now."""
+        unpaid = [rank for rank, each in self._all.items() if each.pause_s > 0 and each.credit_s < each.joining_s]
+        return unpaid + [rank for rank, each in self._all.items() if each.is_resting]
+
+    def begin_joining(self, ranks: Collection[int]) -> None:
+        """A machine with credit pays for its last return now."""
+        for each in map(self.__getitem__, ranks):
+            each.credit_s -= each.joining_s * (each.pause_s > 0)
+            each.is_joining = True
+            each.joining_s = each.pause_s = 0.0
+
+    def charge_copy(self, ranks: Collection[int], seconds: float) -> None:
+        for rank in ranks:
+            if (each := self[rank]).is_joining:
+                each.joining_s += seconds / len(ranks)
+                each.pause_s += seconds / len(ranks) / ALLOWANCE
+            else:
+                self.charge([rank], seconds / len(ranks))
 
     def may_work(self, rank: int, step_s: float) -> bool:
         """While all together are in debt, only a machine that could pay for its own miss gets the chance of one."""
@@ -59,6 +79,7 @@ class Accounts:
         """`step_s` is a step's time on the first machine alone."""
         for each in self._all.values():
             each.credit_s = min(each.credit_s + ALLOWANCE * seconds / len(self._all), max(MOST_STEPS * step_s, MOST_S))
+            each.pause_s -= seconds / len(self._all)
             if each.credit_s >= 0:
                 each.rest()
 
@@ -70,6 +91,7 @@ class Accounts:
     def note_miss(self, ranks: Collection[int], lost_s: float) -> None:
         self.charge(ranks, lost_s)
         for rank in ranks:
+            self[rank].is_joining = False
             self[rank].rest()
 
     def note_help(self, savings_s: dict[int, float], saving_s: float, waited_s: float) -> None:
@@ -79,6 +101,7 @@ class Accounts:
             caused_s = waited_s - self._waits_s.get(team - {rank}, waited_s)
             self.charge([rank], -min(own_s - caused_s, (saving_s - waited_s) / len(team)))
             self[rank].waits_s.append(waited_s)
+            self[rank].is_joining = False
         usual_s = self._waits_s.get(team, waited_s)
         self._waits_s[team] = usual_s + (waited_s - usual_s) / RECENT
 

@@ -15,7 +15,7 @@ class AddedMachine:
         self.dealer = dealer
         self.inbox = inbox
         self.is_astray = False  # it has taken a step that may not be the first machine's
-        self.doubts_itself = False  # see `StepStatus`
+        self.doubts = 0  # see `StepStatus`
         self._worker = dealer.stepper.worker
         self._checked_step = -1
         self._probe = Probe()
@@ -56,7 +56,7 @@ class AddedMachine:
                 weights,
                 self._checked_step,
                 self._probe.row,
-                self.doubts_itself,
+                self.doubts,
                 self._link_s,
             ),
         )

@@ -1,6 +1,8 @@
 """What the first machine knows of the added ones, and whom it sends away."""
 
 import math
+import shutil
+import tempfile
 from collections.abc import Collection
 
 from distsgd.core.elastic.activity import Activity
@@ -15,9 +17,11 @@ from distsgd.split_batch.led.messages import AT_CLOSE, REPORT, Dismissal, StepSt
 from distsgd.split_batch.led.outbox import Outbox
 from distsgd.split_batch.quotas import Machine
 
-MOST_GRADIENTS = 8  # in a machine's backlog, unless they take less than
-LEAST_BACKLOG_BYTES = 64 << 20
+USUAL_GRADIENTS = 8  # a backlog may always hold so many, and
+MOST_OF_DISK = 0.25  # of the room in the temporary folder
 MOST_STEPS_BEHIND = 1000
+MOST_JOINING_STEPS = 50
+JOINING_PART = 0.04  # of the steps that are left
 STARVED_STEPS = 3  # a link is too slow if a machine stays so far behind for STARVED_S, although it only waits
 STARVED_S = 3.0
 
@@ -31,7 +35,7 @@ class CrewMember:
         self.joined_at = step
         self.checked_step: int | None = None  # whose result is still to come
         self.starved_since_s = math.inf
-        self.has_doubted = False  # itself
+        self.doubts = 0  # see `StepStatus`
 
     @property
     def status(self) -> StepStatus | None:
@@ -72,7 +76,7 @@ class Crew:
         self.accounts = accounts
         self.members: dict[int, CrewMember] = {}  # by rank
         self._worker = dealer.stepper.worker
-        self._most_bytes = max(MOST_GRADIENTS * model_bytes(self._worker), LEAST_BACKLOG_BYTES)
+        self._usual_bytes = USUAL_GRADIENTS * model_bytes(self._worker)
         self._probes: dict[int, Probe] = {}  # this machine's, by step
 
     def update(self, known: Collection[int]) -> None:
@@ -82,6 +86,7 @@ class Crew:
         peers = self.outbox.peers()
         stayed = {rank: each for rank, each in self.members.items() if each.peer is peers.get(rank)}
         self.members = {rank: stayed.get(rank) or CrewMember(rank, peer, step) for rank, peer in peers.items()}
+        self.dealer.chosen_for &= {*stayed, *known}
         agreed.arrivals = [self._worker.rank, *self.members]
         agreed.checks.follow(self.members, [rank for rank in peers if rank not in {*stayed, *known}], step)
         if not (self.dealer.settings.check and self.dealer.has_probes):
@@ -120,6 +125,8 @@ class Crew:
         alone_s = self.dealer.alone_s
         for member in [*self.members.values()]:
             self._judge_check(member)
+        for member in self.members.values():
+            self._note_doubts(member)
         self._judge_weights()
         for member in [*self.members.values()]:
             self._judge_backlog(member, alone_s)
@@ -127,19 +134,27 @@ class Crew:
             self._judge_speeds(first)
         if (rank := self.accounts.most_costly(self.members, alone_s)) is not None:
             step_s = alone_s + max(self.accounts[rank].cost_s, 0.0)
-            self._dismiss(self.members[rank], Dismissal.COSTLY, messages.slow_link(step_s, alone_s, self._is_auto))
+            why = Dismissal.BEHIND if self.accounts[rank].is_resting else Dismissal.COSTLY
+            self._dismiss(self.members[rank], why, messages.slow_link(step_s, alone_s, self._is_auto))
         self._drop_hanging()
+
+    @property
+    def _joining_steps(self) -> float:
+        """What the copies for a new machine may cost this one, before that has worked."""
+        return min(MOST_JOINING_STEPS, 1 + JOINING_PART * (self.dealer.total - self._worker.step))
 
     @property
     def _is_auto(self) -> bool:
         return self.dealer.chooser is not None
 
-    def _judge_check(self, member: CrewMember) -> None:
-        if (status := member.status) and status.doubts_itself and not member.has_doubted:
-            member.has_doubted = True
+    def _note_doubts(self, member: CrewMember) -> None:
+        if (status := member.status) and status.doubts > member.doubts and member.checked_step is None:
+            member.doubts = status.doubts
             if self.dealer.settings.check and self.dealer.has_probes:
                 self.dealer.agreed.checks.doubts.setdefault(str(member.rank), [])
-        if status is None or status.checked_step != member.checked_step:
+
+    def _judge_check(self, member: CrewMember) -> None:
+        if (status := member.status) is None or status.checked_step != member.checked_step:
             return
         member.checked_step = None
         probes = {
@@ -159,13 +174,16 @@ class Crew:
                 self._dismiss(self.members[rank], Dismissal.DRIFTED)
 
     def _judge_backlog(self, member: CrewMember, alone_s: float) -> None:
+        account = self.accounts[member.rank]
         is_starved = self.is_starved(member)
         is_far = member.step < self._worker.step - MOST_STEPS_BEHIND
-        is_full = is_far or self.outbox.backlog_of(member.peer.name).nbytes > self._most_bytes
+        nbytes = self.outbox.backlog_of(member.peer.name).nbytes
+        is_long = nbytes > self._usual_bytes
+        is_full = is_far or (is_long and nbytes > MOST_OF_DISK * shutil.disk_usage(tempfile.gettempdir()).free)
         is_judged = not self._is_auto or member.rank in self.dealer.chosen_for
-        if (is_full and is_starved) or (member.link_s > alone_s > 0 and is_judged and is_starved):
+        if is_starved and is_judged and (is_long or member.link_s > alone_s > 0):
             self._dismiss(member, Dismissal.COSTLY, messages.CANNOT_FOLLOW)
-        elif is_full:
+        elif is_full or (account.is_joining and account.joining_s > alone_s * self._joining_steps > 0):
             self._dismiss(member, Dismissal.BEHIND)
 
     def _judge_speeds(self, first: Machine) -> None:

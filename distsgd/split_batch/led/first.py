@@ -113,8 +113,10 @@ class FirstMachine:
         if len(self._membership.view.members) == 1 or not (self._membership.is_member and dealer.may_be_led):
             return True
         new = [each for each in members if each.rank not in dealer.chosen_for] if dealer.chooser else []
-        are_ready = len(self.crew.usable()) == len(members) and all(each.step == self._worker.step for each in members)
-        return bool(new) and ((are_ready and self._was_timed) or any(map(self.crew.is_starved, new)))
+        starved = [each for each in new if self.crew.is_starved(each)]
+        ready = [each for each in self.crew.usable() if each.step == self._worker.step]
+        are_all_there = len({*starved, *ready}) + 1 == len(self._membership.view.members)  # also none that must leave
+        return bool(new) and are_all_there and self._was_timed
 
     def meet(self, details: dict[str, Any]) -> Order:
         """A script may have read ahead by the last deal. So the others count as members of it, without samples."""
@@ -214,7 +216,7 @@ class FirstMachine:
         lacking = {rank: each.name for rank, each in peers.items() if not membership.works_with(each.name)}
         begun_s = env.now()
         pieces = self.outbox.add_tensors(lacking.values(), gradient)
-        self.accounts.charge(lacking, env.now() - begun_s)
+        self.accounts.charge_copy(lacking, env.now() - begun_s)
         for peer in peers.values():
             details = closing._replace(pieces=pieces.get(peer.name, []))._asdict()
             self.outbox.order(Order(OrderKind.CLOSE, step, details), peer)

@@ -48,7 +48,7 @@ class StepStatus(NamedTuple):
     weights: list[float]  # a few
     checked_step: int  # its last one, and the result of its pass
     probe: list[float]
-    doubts_itself: bool  # it has ended a loader early, from which its script may take labels or the like
+    doubts: int  # the checks that it has asked for. Its script may have taken labels from a loader that ended early
     link_s: float  # that its last gradient has taken to arrive
 
 

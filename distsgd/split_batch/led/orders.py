@@ -94,8 +94,10 @@ class Orders:
         self._pass_time()
         begun_s = env.now()
         before = {*self._membership.view.members}
-        if self.loop.lifecycle.admit(self, self._accounts.resting) is not None and self.are_given:
-            self._accounts.charge({*self._membership.view.members} - before, env.now() - begun_s)
+        if self.loop.lifecycle.admit(self, self._accounts.held_back) is not None and self.are_given:
+            ranks = [rank for rank in self._membership.view.members if rank not in before and rank > self._worker.rank]
+            self._accounts.begin_joining(ranks)
+            self._accounts.charge_copy(ranks, env.now() - begun_s)
 
     def takes(self, rank: int) -> bool:
         is_possible = self.are_given or (len(self._membership.view.members) == 1 and self.dealer.may_be_led)
@@ -235,6 +237,12 @@ class Orders:
             self.first.outbox.order(Order(OrderKind.STOP, self._worker.step))
             self._membership.patience = Patience()  # their checkpoints may be the only ones
         return is_asked and self._membership.leads
+
+    def end_in_lockstep(self) -> None:
+        """Let all members share the sums again. No step may follow."""
+        self.dealer.agreed.is_led = False
+        self._transport.sums.least_step = self._worker.step + 1
+        self._membership.use_team(None, Patience())
 
     def end(self) -> bool:
         """Note that the script ends the training. Return False if the first machine's does not."""

@@ -11,6 +11,7 @@ from distsgd.split_batch.led.orders import Orders
 RESULT = "result"  # begins the key of such a message
 MOST_OF_GRADIENT = 1 / 8  # a larger result could delay the next step, unless it has fewer than
 SMALL_BYTES = 1 << 18
+LEAST_TOTAL_BYTES = 64 << 20  # all results wait in the first machine's memory. They may also be as large as a gradient
 
 
 class Results:
@@ -20,6 +21,7 @@ class Results:
         self.orders = orders
         self._membership = orders.loop.lifecycle.membership
         self._most_bytes = max(SMALL_BYTES, MOST_OF_GRADIENT * model_bytes(orders.loop.worker))
+        self._left_bytes = max(LEAST_TOTAL_BYTES, model_bytes(orders.loop.worker))
         self._drop_earlier()
         self._number, ranges = orders.of_first("evaluation", (orders.evaluations, self._ranges(count)))
         orders.evaluations += 1
@@ -41,7 +43,8 @@ class Results:
         pieces = []
         for piece in packed(result):
             pieces.append(piece)
-            if sum(map(len, pieces)) > self._most_bytes:
+            self._left_bytes -= len(piece)
+            if sum(map(len, pieces)) > self._most_bytes or self._left_bytes < 0:
                 return False
         self._membership.links.send(self.orders.added.inbox.leader, (RESULT, self._number, *key), [torch.cat(pieces)])
         return True

@@ -195,4 +195,4 @@ class Lockstep:
         if not before_s / DRIFT < now_s < before_s * DRIFT or (len(dealer.machines) == 1 and chooser.progress.link):
             choice.choose(chooser, dealer.machines, dealer.step, are_new=not before_s)
             dealer.agreed.chosen_for_s = now_s
-            dealer.chosen_for |= {each.rank for each in dealer.machines}
+            dealer.chosen_for = {each.rank for each in dealer.machines}
