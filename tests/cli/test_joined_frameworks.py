@@ -209,7 +209,9 @@ def test_the_best_checkpoint_is_found_in_the_dated_folder_of_an_earlier_start(ma
 
 def test_a_lightning_machine_on_standby_says_that_its_best_is_the_last_model(machines):
     words = command("with_lightning", arguments={"max_epochs": 4}, worse_each_epoch=1)
-    pair = machines.pair(words, "--batch", "split", "--method", "allreduce", "--set", "cut=false")
+    with machines.slowly():
+        pair = machines.pair(words, "--batch", "split", "--method", "allreduce", "--set", "cut=false")
+        machines.until(lambda: "GETS NO WORK" in machines.outputs)
     assert machines.ends(*pair) == [0, 0], machines.outputs
     stands_by = ["GETS NO WORK" in each.output for each in pair]
     assert sum(stands_by) == 1, machines.outputs

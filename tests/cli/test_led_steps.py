@@ -107,7 +107,7 @@ def test_a_script_that_needs_its_whole_evaluation_gets_it_after_one_error(job):
 @pytest.mark.parametrize("adapter", ["pytorch", "trainer"])
 def test_the_first_machine_finishes_while_another_hangs(job, machines, line):
     flags = *BOTH, "--set", "detection_s=60"
-    first, _ = job.join(*flags, sample_s=0.02), job.join(*flags, sample_s=0.02, line=line, hangs=True)
+    first, _ = job.join(*flags, sample_s=0.02), job.join(*flags, sample_s=0.02, line=line, hangs=True, after=4)
     machines.until_said(first, "the training has finished")
     assert (machines.folder / "trouble").exists()
     assert "stood still" not in first.output

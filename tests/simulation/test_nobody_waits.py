@@ -101,8 +101,9 @@ def test_no_seed_ends_later_than_the_first_machine_alone(seed):
 def stumbling(is_free=True):
     """Its added machine fails again soon after each return."""
     way = {"shape": SHAPE if is_free else ONE_BATCH, "is_free": is_free}
-    faults = [Fault("stuck", at_s, 15, rank=1) if is_free else Fault("kill", at_s, 1, 1) for at_s in range(9, 250, 9)]
-    return Job(replace(TWO, steps=STEPS, step_s=STEP_S, faults=faults), lambda rank, _: 1 + 4 * (rank > is_free), **way)
+    every_s, lasts_s = (9, 15) if is_free else (5, 4)
+    faults = [Fault("stuck", at_s, lasts_s, rank=1) for at_s in range(9, 250, every_s)]
+    return Job(replace(TWO, steps=STEPS, step_s=STEP_S, faults=faults), lambda *_: 1, **way)
 
 
 @pytest.mark.slow

@@ -37,6 +37,7 @@ class Roster:
         self.stuck: set[str] = set()  # members that send heartbeats, but have let this one wait for timeout_s
         self.why_stuck = "left"
         self.team: Sequence[str] | None = None  # if only some members share the sums: their names, the leader's first
+        self.has_ended = False  # the leader has ended the training, so it is no news that members leave
         self.outage = Outage(settings)
         self.activity = Activity()
         self.step = self.exchanges = 0  # the worker sets these
@@ -170,7 +171,7 @@ class Roster:
             view = View(view.number, members, f"{named([*gone])} {max(gone.values())}")
         if view == self.view or self.stage is Stage.LEFT:
             return
-        if self.stage is Stage.MEMBER and view.members != before:
+        if self.stage is Stage.MEMBER and view.members != before and not self.has_ended:
             self._report(view)
         self.view = view
         for name in {*view.members.values()} - {*before.values(), self.name}:

@@ -30,7 +30,7 @@ def _trace(value: object, depth: int) -> object:
         return repr(value)
     if isinstance(value, np.ndarray):
         return id(value), value.flat[:MOST_ITEMS].tobytes()
-    if isinstance(value, nn.Module) or not depth:
+    if isinstance(value, nn.Module | type) or not depth:
         return id(value)
     if isinstance(value, dict | list | tuple | set | deque):
         items = itertools.islice(value.values() if isinstance(value, Mapping) else value, MOST_ITEMS)

@@ -105,6 +105,7 @@ class Inbox:
             self._orders[peer.name].append(order := Order(*peer.inbox.pop(key)))
             if order.kind in (OrderKind.STOP, OrderKind.END, OrderKind.LEAVE):
                 self._urgent[peer.name] = order
+            self.membership.has_ended = order.kind == OrderKind.END
         elif key[0] == NOTE:
             self._notes[key[1:]] = peer.inbox.pop(key)
         elif key[0] == LATE:
