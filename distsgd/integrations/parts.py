@@ -80,6 +80,12 @@ def with_outside(model: nn.Module, optimizer: Optimizer | list[Optimizer]) -> nn
     return nn.ModuleDict({"model": model, "outside": nn.ParameterList(outside)})
 
 
+def show_inner(optimizer: DistributedOptimizer) -> DistributedOptimizer:
+    """Lightning's `LearningRateMonitor` looks for this attribute. Without it, that logs a second rate."""
+    vars(optimizer)["optimizer"] = optimizer.optimizers[0]
+    return optimizer
+
+
 def agreed_on(participant: Participant, metrics: Mapping[str, Any]) -> dict[str, float]:
     """Return the numbers of an evaluation by which all machines decide: the owner's, or else their mean."""
     if participant.owner is None:

@@ -145,6 +145,19 @@ def test_a_file_from_a_replay_stays_false_until_it_is_written_anew():
         assert [files.is_true(Path(name).absolute()) for name in ("best", "log", "last")] == [False, False, True]
 
 
+@pytest.mark.parametrize("is_false", [False, True])
+def test_what_follows_the_load_of_a_false_checkpoint_is_false(is_false):
+    with in_folder(), muted() as files:
+        files.doubts_loads = True
+        files.is_replay = is_false
+        Path("best").write_text("weights")
+        files.is_replay = False
+        Path("before").write_text("true")
+        files.to_load(Path("best").absolute())
+        Path("after").write_text("the best weights")
+        assert [files.is_true(Path(name).absolute()) for name in ("before", "after")] == [True, not is_false]
+
+
 @pytest.mark.parametrize(
     ("name", "is_result"),
     [

@@ -68,7 +68,7 @@ NOT_TORCHS = """
     _from_model_config _processes _commit_hash _Written _keys_to_ignore_on_save _drop_last _current_frames
     _make _metrics _total_train_tokens _buffered_inputs _on_before_batch_transfer _DataLoaderIterDataFetcher _Batches
     _FabricModule _save_distributed_checkpoint _n_gpu _raw_saved_ _Count _inst _Replaced _Listing
-    _total_loss_scalar _globalstep_last_logged
+    _total_loss_scalar _globalstep_last_logged _current_fx_name _metric_attributes
 """
 NOT_TORCHS += " ".join(f"{each.needed} {each.needed_for_elastic}".replace(".", " ") for each in SUPPORTED.values())
 ENTRIES = [

@@ -22,6 +22,7 @@ OPTIONAL += " _n_gpu"  # it is only set, and then restored
 OPTIONAL += " _save_distributed_checkpoint"  # only Lightning's ModelParallelStrategy has it
 OPTIONAL += " _initialized"  # only some of Trainer's callbacks have it
 OPTIONAL += " _total_loss_scalar _globalstep_last_logged"  # Trainer sets them when it begins to train
+OPTIONAL += " _current_fx_name _metric_attributes _forward_hooks"  # they are only left out, or looked for
 PYTHONS = "_getframe _current_frames _fields _replace _inst"
 
 

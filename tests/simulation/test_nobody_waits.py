@@ -3,10 +3,11 @@
 python tests/simulation/test_nobody_waits.py 0 200    # prints each seed's time over that of the first machine alone
 """
 
+import gc
 import random
 import sys
-import tracemalloc
 from dataclasses import replace
+from types import ModuleType
 
 import pytest
 import torch
@@ -187,11 +188,25 @@ def test_auto_chooses_again_for_a_machine_that_comes_back():
     assert run.speedup(60) > 1.8
 
 
+def bytes_held_by(root):
+    """The simulator's own objects do not count, because they keep every past connection."""
+    found = {id(root): root}
+    due = [root]
+    while due:
+        for each in gc.get_referents(due.pop()):
+            is_global = isinstance(each, type | ModuleType) or (type(each) is dict and "__builtins__" in each)
+            is_ours = type(each).__module__.startswith(("distsgd", "torch", "builtins", "collections", "functools"))
+            if is_ours and not is_global and id(each) not in found:
+                found[id(each)] = each
+                due.append(each)
+    return sum(each.nbytes if torch.is_tensor(each) else sys.getsizeof(each) for each in found.values())
+
+
 class AlwaysBehind(Run):
     """Its added machine needs longer between two steps than the first one for a whole step."""
 
     def __init__(self, steps):
-        self.sizes = []
+        self.sizes = [], []  # by rank
         scenario = replace(TWO, steps=steps, step_s=0.02, timeout_s=2000)
         super().__init__(scenario, shape=Shape(None, 1, 2, 1))
 
@@ -204,22 +219,19 @@ class AlwaysBehind(Run):
 
     def after_step(self, participant, split, sleep):
         sleep(0.03 * participant.rank)
-        if participant.rank == 0 and participant.completed_steps % 50 == 0:
-            snapshot = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/distsgd/*")])
-            self.sizes.append(sum(each.size for each in snapshot.statistics("filename")))
+        if participant.completed_steps % 20 == 0:
+            self.sizes[participant.rank].append(bytes_held_by(participant))
 
 
 @pytest.mark.slow
 def test_memory_stays_level_with_a_machine_that_is_always_behind():
-    tracemalloc.start()
-    try:
-        with undone(Crew, "_judge_backlog", "MOST_STEPS_BEHIND", "100"):
-            run = AlwaysBehind(5000)
-    finally:
-        tracemalloc.stop()
+    with undone(Crew, "_judge_backlog", "MOST_STEPS_BEHIND", "100"):
+        run = AlwaysBehind(5000)
     assert run.log.count("fallen too far behind") > 5
-    assert max(run.sizes[50:]) < 1.2 * max(run.sizes[:50])
-    assert run.speedup() > 0.97
+    for sizes in run.sizes:
+        assert max(sizes) < 1.1 * max(sizes[: len(sizes) // 4])
+    alone = Run(replace(run.scenario, workers=1, steps=500), shape=run.options.shape)
+    assert run.speedup() > 0.97 * alone.speedup()
 
 
 if __name__ == "__main__":

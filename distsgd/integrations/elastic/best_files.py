@@ -49,8 +49,10 @@ def share_files(
         found = _copied(participant, find(), folder) if processes.rank == 0 else []
         return share_files(participant, folder, found) or bool(processes.of_first(bool(found)))
     if all(offers.values()) or not any(offers.values()):
-        if not sizes:
+        if not sizes and participant.owner in (None, *offers):
             participant.say(f"LACKS THE BEST CHECKPOINT in {folder}, and so do all machines that are present")
+        elif not sizes:
+            participant.say(f"has no copy of {folder}, because the first machine has ended without waiting for it")
         return False
     participant.wait_longer()
     source = min(rank for rank in offers if offers[rank])

@@ -24,7 +24,7 @@ from distsgd.integrations.lightning.shards import ShardedCheckpoints, saves_fold
 from distsgd.integrations.lightning.split import SplitFit, in_steps
 from distsgd.integrations.lightning.validation import SharedValidation
 from distsgd.integrations.muting.stages import MUTING
-from distsgd.integrations.parts import agreed_on, by_class, copies_in, mean_of
+from distsgd.integrations.parts import agreed_on, by_class, copies_in, mean_of, show_inner
 from distsgd.integrations.patching import surround
 from distsgd.participant.optimizer import participant_of
 from distsgd.participant.participant import Participant
@@ -105,7 +105,7 @@ class ElasticFit:
         require(len(trainer.optimizers) == 1, "optimizers", len(trainer.optimizers), *ONLY_ONE)
         self._stage = Stage.PREPARING
         self._optimizer = self.team.wrap(trainer.optimizers[0], module, self._total(is_loaded=False))
-        trainer.strategy.optimizers = [self._optimizer]
+        trainer.strategy.optimizers = [show_inner(self._optimizer)]
 
     def on_train_start(self, trainer: Any, module: Any) -> None:
         loaders = trainer.fit_loop._combined_loader.flattened

@@ -24,7 +24,7 @@ from distsgd.core.files import replacing
 from distsgd.integrations import checks, one_world, rank_files, supported
 from distsgd.integrations.elastic.team import Team, is_elastic
 from distsgd.integrations.lightning.elastic import attach
-from distsgd.integrations.parts import all_averaged, copies_in, trained_by, with_length
+from distsgd.integrations.parts import all_averaged, copies_in, show_inner, trained_by, with_length
 from distsgd.participant.optimizer import DistributedOptimizer, participant_of
 from distsgd.participant.plan import Plan
 
@@ -71,7 +71,7 @@ class DistributedStrategy(DDPStrategy):
             DistributedOptimizer(optimizer, module if part is None else part, self.method, **settings)
             for optimizer, part in zip(self.optimizers, parts, strict=True)
         ]
-        self.optimizers = [*self._hooks.optimizers]
+        self.optimizers = [*map(show_inner, self._hooks.optimizers)]
         callbacks: list[Callback] = trainer.callbacks  # type: ignore[attr-defined]
         callbacks[:] = [self._hooks, *(each for each in callbacks if each is not self._hooks)]
         vars(trainer)["save_checkpoint"] = partial(self._save_the_average, trainer)

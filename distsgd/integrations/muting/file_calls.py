@@ -19,6 +19,7 @@ Choice = Callable[[PrivateFiles, Path], Path]  # of the path that a call really 
 Call = Callable[..., Any]
 
 READ: Choice = PrivateFiles.to_read
+LOAD: Choice = PrivateFiles.to_load
 WRITE: Choice = PrivateFiles.to_write
 UPDATE: Choice = partial(PrivateFiles.to_write, keeps_content=True)
 APPEND: Choice = partial(PrivateFiles.to_write, keeps_content=True, appends=True)
@@ -32,9 +33,9 @@ PATHS: dict[str, dict[str, dict[str, Choice | None]]] = {  # by module and funct
         "link": {"src": READ, "dst": WRITE},
         "symlink": {"src": None, "dst": WRITE},
     },
-    "torch": {"save": {"obj": None, "f": WRITE}, "load": {"f": READ}},
+    "torch": {"save": {"obj": None, "f": WRITE}, "load": {"f": LOAD}},
     "torch.jit": {"save": {"m": None, "f": WRITE}, "load": {"f": READ}, "ScriptModule.save": {"": None, "f": WRITE}},
-    "safetensors": {"serialize_file": {"tensor_dict": None, "filename": WRITE}, "safe_open": {"filename": READ}},
+    "safetensors": {"serialize_file": {"tensor_dict": None, "filename": WRITE}, "safe_open": {"filename": LOAD}},
     "pyarrow": {"memory_map": {"path": READ}},
     "tokenizers": {"Tokenizer.save": {"": None, "path": WRITE}, "Tokenizer.from_file": {"path": READ}},
 }

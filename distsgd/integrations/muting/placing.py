@@ -10,7 +10,7 @@ from distsgd.integrations.muting.private_files import PrivateFiles
 log = logging.getLogger("distsgd")
 KEPT = "distsgd: this machine leaves its script's files in %s, because another machine writes into their folder"
 NOT_REPLACED = "distsgd: this machine replaces no file, because some are newer than the run. Its own ones are in %s"
-REPLAYED = "distsgd: a replay has written these files with later weights, so they stay in %s: %s"
+REPLAYED = "distsgd: after a replay or a shortened evaluation, these files may be false. So they stay in %s: %s"
 NEW_FOLDER = (
     "distsgd: if the script names a new folder at each start, its earlier results are in the earlier folder, and "
     "THE NEW ONE IS INCOMPLETE. Give it a fixed folder"

@@ -49,6 +49,8 @@ class PrivateFiles:
         self.is_muted = True  # otherwise the script only reads here what it finds nowhere else
         self.may_add = False  # real files, such as data that the script downloads
         self.is_replay = False
+        self.doubts_loads = False  # the script may have chosen its best checkpoint by false numbers
+        self._has_false_weights = False
         self.has_written = False  # this process
         self.recent: set[Path] = set()  # the files that were written anew, since this was last cleared
         self.replayed = Marks(folder / "replayed")
@@ -70,6 +72,11 @@ class PrivateFiles:
             return path
         return twin if (self.is_muted and not twin.is_dir()) or not os.path.lexists(path) else path
 
+    def to_load(self, path: Path) -> Path:
+        """Whatever the script writes after it has loaded a false checkpoint may be false too."""
+        self._has_false_weights |= self.doubts_loads and not self.is_true(path)
+        return self.to_read(path)
+
     def to_write(self, path: Path, keeps_content: bool = False, appends: bool = False) -> Path:
         """Return where the script may write this file."""
         source = self.to_read(path)
@@ -88,8 +95,9 @@ class PrivateFiles:
                 return path
             shutil.copy2(path, twin)
         self.has_written = True
-        if self.is_replay or not keeps_content:
-            self.replayed.set(path, self.is_replay)
+        is_false = self.is_replay or self._has_false_weights
+        if is_false or not keeps_content:
+            self.replayed.set(path, is_false)
         if not (keeps_content and source.exists()):
             self.recent.add(path)
         return twin

@@ -114,6 +114,12 @@ class Muting:
         if is_replay and self._files:
             self._files.recent.clear()
 
+    def doubt_evaluation(self, participant: "Participant") -> None:
+        """Mute the script as in a replay, until the next `follow`."""
+        self.follow(participant, is_replay=True)
+        if self._files:
+            self._files.doubts_loads = True
+
     def _enter(self, stage: Stage, is_new: bool = False) -> None:
         """A training that `is_new` has written no files in an earlier start."""
         launcher = self._launcher

@@ -14,6 +14,10 @@ from distsgd.own_loop.ranks.watch import log
 from distsgd.participant.participant import Participant
 
 MARKER = "whole-evaluations"  # in the launcher's folder
+SHORTENS = (
+    "distsgd: this added machine ends evaluations early, so results that its script prints COVER ONLY SOME SAMPLES. "
+    "The first machine has the true ones. --own-files changes that"
+)
 FAILED = (
     "distsgd: this added machine has ended an evaluation early, which may have caused that error. "
     "From its next start on, it runs WHOLE EVALUATIONS"
@@ -26,16 +30,17 @@ def is_allowed() -> bool:
 
 def note(participant: Participant) -> None:
     """The script stays muted until the next `MUTING.follow`."""
-    _watch_exit()
-    MUTING.follow(participant, is_replay=True)
+    _begin()
+    MUTING.doubt_evaluation(participant)
 
 
 @cache
-def _watch_exit() -> None:
+def _begin() -> None:
     def explain(marker: Path) -> None:
         if isinstance(getattr(sys, "last_value", None), Exception):
             marker.touch()
             log.warning(FAILED)
 
+    log.warning(SHORTENS)
     if launcher := joined():
         atexit.register(explain, Path(launcher.folder, MARKER))

@@ -251,7 +251,8 @@ class ElasticTrainer(TrainerCallback):
             return evaluate_together(self.trainer, split, arguments[0], partial(evaluate, *arguments, **options))
         output = evaluate(*arguments, **options)
         if self.optimizer is not None and self.participant.shows_average and output.metrics:
-            output.metrics.update(agreed_on(self.participant, output.metrics))
+            agreed = agreed_on(self.participant, output.metrics)
+            output.metrics.update({key: each for key, each in agreed.items() if each != output.metrics[key]})
         return output
 
     def _agree_on_end(self, log_save_evaluate: Callable[..., None], *arguments: Any, **options: Any) -> None:

@@ -243,8 +243,9 @@ class ElasticLoop:
     def flags(self) -> Flags:
         """Return what this process sees, once it has joined."""
         membership = self.lifecycle.membership
+        may_take_over = self.ownership is not None and self.ownership.lacks_first(membership)
         return Flags(
-            *self.lifecycle.readiness(is_settled=self.stepper.means == self.worker.means),
+            *self.lifecycle.readiness(self.stepper.means == self.worker.means, saves=may_take_over),
             is_left_out=not membership.is_member,
             has_other_members=self._shares_data and sharing.is_outdated(self.stepper.shares, membership),
             signal=self.notices.held,

@@ -34,6 +34,10 @@ class Ownership:
     def is_mine(self) -> bool:
         return self.rank == self.place.worker
 
+    def lacks_first(self, membership: Membership) -> bool:
+        """Nobody else may miss it, because a machine that has retired is no longer expected."""
+        return self.rank == FIRST and FIRST not in membership.view.members
+
     def wait_for_first(self, membership: Membership, admit: Callable[[], object], must_go: Callable[[], bool]) -> None:
         """Take no step without the first machine, until it counts as lost. It would lack the files of such steps."""
         if self.rank != FIRST or self.place.worker == FIRST:

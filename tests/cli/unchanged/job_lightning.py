@@ -25,10 +25,11 @@ class Module(lightning.LightningModule):
         return job.optimizer_of(self)
 
 
+monitors = [lightning.callbacks.LearningRateMonitor()] * OPTIONS.get("logs", True)
 trainer = lightning.Trainer(
     max_epochs=job.EPOCHS,
     accelerator="cpu",
-    callbacks=[lightning.callbacks.ModelCheckpoint("out", "best", monitor="held_out")],
+    callbacks=[lightning.callbacks.ModelCheckpoint("out", "best", monitor="held_out"), *monitors],
     logger=lightning.loggers.CSVLogger("out") if OPTIONS.get("logs", True) else False,
     num_sanity_val_steps=0,
     enable_progress_bar=False,
