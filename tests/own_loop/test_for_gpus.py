@@ -49,13 +49,17 @@ def test_the_host_waits_only_for_means():
 
 
 def test_a_gpus_sums_are_read_many_at_a_time():
-    total = mock.Mock(**{"item.return_value": 1.0})
-    weights = SimpleNamespace(sum=lambda: total, dtype=torch.float32, is_cpu=False)
+    weights = SimpleNamespace(sum=lambda: torch.ones(()), dtype=torch.float32, is_cpu=False)
     looking = nans.Nans(SimpleNamespace(home=weights), rank=0)
-    for step in range(nans.LAG):
-        assert not total.item.called
-        looking.look(step, nans.Cause.OWN_STEP)
-    assert total.item.call_count == nans.LAG
+    reads = []
+    with (
+        mock.patch.object(torch.Tensor, "item", lambda _: reads.append(1) or 1.0),
+        mock.patch.object(torch.Tensor, "tolist", lambda sums: reads.append(len(sums)) or [1.0] * len(sums)),
+    ):
+        for step in range(nans.LAG):
+            assert not reads
+            looking.look(step, nans.Cause.OWN_STEP)
+    assert reads == [nans.LAG]
 
 
 @pytest.mark.parametrize(
