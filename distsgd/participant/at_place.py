@@ -190,9 +190,9 @@ class AtPlace:
         if self.joined:
             self.joined.note_data(sampler, data)
 
-    def split(self, options: StepOptions, settings: Settings, chooser: Chooser | None) -> Split:
+    def split(self, terms: StepOptions, settings: Settings, chooser: Chooser | None) -> Split:
         report = self.joined.reporter.note_split if self.joined else lambda **_: None
-        split = Split(self.loop, options, settings, chooser, report)
+        split = Split(self.loop, terms, settings, chooser, report)
         self._orders = split.orders
         return split
 

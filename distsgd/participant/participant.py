@@ -170,10 +170,10 @@ class Participant:
                 if self._worker.step == step and not (split and (split.has_left or self._turns is not None)):
                     raise LoopError("the loop over steps() did not call step(); call it once for each step")
 
-    def split(self, options: StepOptions, settings: Settings) -> Split:
+    def split(self, terms: StepOptions, settings: Settings) -> Split:
         """Split the batch of each step among the machines. Call this before `begin`."""
         require(not self._worker.loop, "by_speed", True, "is needless, as a split batch goes by speed", "leave it out")
-        self._split = self._company.split(options, settings, self._chooser)
+        self._split = self._company.split(terms, settings, self._chooser)
         self._steps.take = self._split.take
         return self._split
 

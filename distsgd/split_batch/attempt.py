@@ -1,6 +1,6 @@
 """What has been handed out and computed of the running step."""
 
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 
 from torch import Tensor
 
@@ -14,24 +14,27 @@ Losses = list[tuple[Tensor, float]]  # the script's own tensors, with their weig
 class Attempt:
     """One try at a step. It is given up if the step has to begin again."""
 
-    timer: Timer
+    begun_s: float  # released, like `busy_s`. The timer replaces both
     owed: list[Batch]  # before it took some of that
+    busy_s: float = 0.0
     checked_means: int | None = None  # a script may call backward again once it is complete
     calls: int = 0  # of `share`
     samples: int = 0  # of all machines
     new_samples: int = 0  # the others make up for lost work, which saves no time
     own_samples: int = 0
     longest: int = 0  # the samples of this machine's busiest process
+    dealt: list[tuple[int, int, Batch]] = field(default_factory=list)  # each with its step and machine
+    losses: Losses = field(default_factory=list)
+    _: KW_ONLY
+    timer: Timer
     checksum: int = 0  # of the script's batches
     is_trial: bool = False  # this machine's only pass trains nothing
     has_restarted_loader: bool = False
-    dealt: list[tuple[int, int, Batch]] = field(default_factory=list)  # each with its step and machine
     parts: dict[int, list[Part]] = field(default_factory=dict)  # of the last `share`, by rank
     owed_batches: int = 0  # among those
     missing: list[Part] = field(default_factory=list)  # of late machines, until this one has been given them
     totals: dict[str, list[float]] = field(default_factory=dict)  # that all machines have counted, by what they count
     lacks_counts: bool = False  # of some machine, in those
-    losses: Losses = field(default_factory=list)
     kept_loss: float = 0.0  # of the samples that were in time
 
 

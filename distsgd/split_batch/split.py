@@ -256,7 +256,7 @@ class Split:
         If a pass `was_read` ahead for other members, the script computes the wrong samples, so they come again.
         """
         if self._attempt is None:
-            self._attempt = Attempt(Timer(self._worker), [*self.dealer.agreed.debts.owed])
+            self._attempt = Attempt(0.0, [*self.dealer.agreed.debts.owed], timer=Timer(self._worker))
             self._closer.forget()
             if self._loop.transport:
                 self._loop.transport.contributors = set()
