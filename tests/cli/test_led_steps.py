@@ -145,3 +145,16 @@ def test_an_added_machine_takes_over(job, machines):
     expected = job.alone()
     assert machines.ends(second) == [0], machines.outputs
     job.assert_close(results_of(second)["out/last.pt"], expected["out/last.pt"])
+
+
+@pytest.mark.parametrize("adapter", ["pytorch"])
+def test_an_added_machine_takes_over_from_one_that_is_no_longer_expected(job, machines):
+    job.options |= {"logs": False, "epochs": 12}
+    first, second = job.join(*BOTH, sample_s=0.02), job.join(sample_s=0.02)
+    machines.until_batches(second, 4)
+    second.signal_command(signal.SIGSTOP)  # so it learns at once that the first has left, and that it has retired
+    first.process.send_signal(signal.SIGINT)
+    machines.until_said(first, "has retired")
+    second.signal_command(signal.SIGCONT)
+    assert machines.ends(second) == [0], machines.outputs
+    assert "TAKES OVER" in second.output

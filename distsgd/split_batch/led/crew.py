@@ -187,11 +187,12 @@ class Crew:
             self._dismiss(member, Dismissal.BEHIND)
 
     def _judge_speeds(self, first: Machine) -> None:
-        usable = {each.rank: each for each in self.usable()}
-        machines = [first, *(each.machine(first) for each in usable.values())]
+        """A slow machine needs long for its checks, so this does not wait for them."""
+        timed = [each for each in self.members.values() if self.may_work(each) and each.report and each.report.whole_s]
+        machines = [first, *(each.machine(first) for each in timed)]
         for rank, why in quotas.useless(machines, self.dealer.step, first.rank).items():
-            if (report := usable[rank].report) and report.is_settled:
-                self._dismiss(usable[rank], Dismissal.SLOW, why)
+            if (report := self.members[rank].report) and report.is_settled:
+                self._dismiss(self.members[rank], Dismissal.SLOW, why)
 
     def _drop_hanging(self) -> None:
         """Nobody waits for such a machine, but it should show where it stands, and come back if it can."""
