@@ -17,6 +17,7 @@ FOLDERS = {  # the modules that have moved from one package to another
     ("own_loop", "own_loop.storage"): "bucket_checkpoints bucket_saves checkpoints earlier_rule model_state "
     "new_settings placing pretrained saving sharded_states uploads",
     ("own_loop", "participant"): "optimizer",
+    ("own_loop.joined", "participant"): "arguments",
     ("own_loop.participant", "participant"): "at_place average building company in_group participant processes "
     "randomness",
     ("own_loop.split", "split_batch"): "dealer debts messages polling prospects random_numbers sampler savings "

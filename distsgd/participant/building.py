@@ -24,7 +24,6 @@ from distsgd.own_loop.elastic import checks as elastic_checks
 from distsgd.own_loop.elastic.membership import ElasticLoop
 from distsgd.own_loop.elastic.place import Place
 from distsgd.own_loop.gradients import wrappers
-from distsgd.own_loop.joined.arguments import with_flags
 from distsgd.own_loop.method import AUTO, Method, make_method
 from distsgd.own_loop.ranks.layout import Layout, Processes, Solo
 from distsgd.own_loop.script.flat_model import FlatModel, is_sharded, reshard
@@ -34,6 +33,7 @@ from distsgd.own_loop.stepper import STEPPERS, Boundary, Stepper
 from distsgd.own_loop.steps import plain_arithmetic
 from distsgd.own_loop.storage import checkpoints
 from distsgd.own_loop.worker import LoopWorker
+from distsgd.participant.arguments import with_flags
 from distsgd.participant.at_place import AtPlace
 from distsgd.participant.average import Average
 from distsgd.participant.in_group import InGroup

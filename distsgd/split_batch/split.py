@@ -238,6 +238,10 @@ class Split:
         self._closer.rates.is_explained = True
         self.orders.added.doubts += has_left_traces or self._short_evaluations.bit_count() == 1
 
+    def note_saving(self, seconds: float) -> None:
+        """Note the time that an added machine has saved this one outside the steps."""
+        self._savings.saved_s += seconds
+
     def wait_longer(self) -> None:
         """Lift the limit on the first machine's waits, until the next step begins or is closed."""
         if self.leads:

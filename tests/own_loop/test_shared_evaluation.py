@@ -55,6 +55,7 @@ def evaluate(effect, sent, leads):
 
     results = SimpleNamespace(is_shared=True, own=range(2) if leads else range(2, 4), send=send, arrived=sent.get)
     split = SimpleNamespace(leads=leads, results=lambda _: results, parameters=[model.weight], is_behind=False)
+    split.note_saving = lambda seconds: None
     evaluation = Evaluation(split, len(BATCHES))
     with torch.inference_mode():
         model.total = torch.zeros(1)

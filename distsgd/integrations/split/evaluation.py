@@ -3,6 +3,7 @@
 It only leaves out a call of the model if another machine has made the same call, and nothing else has come of that.
 """
 
+import math
 import zlib
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar
@@ -11,6 +12,7 @@ import torch
 from torch import Tensor
 from torch.utils._pytree import tree_flatten, tree_leaves, tree_map_only, tree_unflatten
 
+from distsgd.core.environment import env
 from distsgd.integrations.split.side_effects import PLAIN, trace_of
 from distsgd.own_loop.script import random_states
 from distsgd.own_loop.script.fingerprints import fingerprint
@@ -31,6 +33,7 @@ class Evaluation:
         self._calls = 0  # in this batch
         self._is_useful = True
         self._forms: dict[int, tuple[list[Any], Any]] = {}  # of this machine's own results, by call
+        self._least_s: dict[int, float] = {}  # that each call has taken here
 
     @property
     def is_shared(self) -> bool:
@@ -57,8 +60,11 @@ class Evaluation:
         if self.is_added:
             return self._sent(compute, inputs, [*objects])
         if self._batch not in self._results.own and (found := self._received(inputs)):
+            self.split.note_saving(self._least_s[self._calls])
             return found[0]  # type: ignore[no-any-return]
+        begun_s = env.now()
         leaves, form = tree_flatten(result := compute())
+        self._least_s[self._calls] = min(env.now() - begun_s, self._least_s.get(self._calls, math.inf))
         self._forms[self._calls] = [getattr(each, "device", None) for each in leaves], form
         return result
 
