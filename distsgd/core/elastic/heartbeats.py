@@ -19,6 +19,7 @@ class Heartbeats:
         self.suspects: set[str] = set()  # only the thread that beats knows whether this process was frozen
         self.woke_s = float("-inf")  # when this process last came out of a freeze
         self._relayed_due_s, self._relayed_view = 0.0, NO_VIEW
+        self._meeting = roster.activity.meeting  # as last announced
 
     def received(self, peer: Peer, status: dict[str, Any], newer: dict[str, Any] | None) -> None:
         roster = self.roster
@@ -75,9 +76,12 @@ class Heartbeats:
         status = self._status(stored)
         if are_all_due := env.now() >= self._relayed_due_s or view is not self._relayed_view:  # each costs money
             self._relayed_due_s, self._relayed_view = env.now() + min(poll_s, self.settings.detection_s / 10), view
+        is_awaited = status["activity"]["meeting"] != self._meeting  # so it may queue up behind other messages
+        self._meeting = status["activity"]["meeting"]
         for peer in [*roster.links.peers.values()]:
             is_known = peer.is_dialled or peer.sockets
-            if is_known and not peer.is_lost and peer.outbox.empty() and (are_all_due or not peer.link.is_relayed):
+            has_room = is_awaited or peer.outbox.empty()
+            if is_known and not peer.is_lost and has_room and (are_all_due or not peer.link.is_relayed):
                 newer = stored._asdict() if peer.status.get("view", -1) < stored.number else None
                 roster.links.send(peer.name, ("beat",), [status, newer])
 
