@@ -53,7 +53,7 @@ def test_a_gpus_sums_are_read_many_at_a_time():
     looking = nans.Nans(SimpleNamespace(home=weights), rank=0)
     reads = []
     with (
-        mock.patch.object(torch.Tensor, "item", lambda _: reads.append(1) or 1.0),
+        mock.patch.object(torch.Tensor, "item", side_effect=AssertionError("reads a single sum")),
         mock.patch.object(torch.Tensor, "tolist", lambda sums: reads.append(len(sums)) or [1.0] * len(sums)),
     ):
         for step in range(nans.LAG):
