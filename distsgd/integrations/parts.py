@@ -95,6 +95,11 @@ def agreed_on(participant: Participant, metrics: Mapping[str, Any]) -> dict[str,
     return {key: theirs.get(key, value) for key, value in own.items()}
 
 
+def update_to_agreed(participant: Participant, metrics: dict[str, Any]) -> None:
+    """Replace the numbers that differ from the agreed ones. So a whole number stays one."""
+    metrics.update({key: each for key, each in agreed_on(participant, metrics).items() if each != metrics[key]})
+
+
 def mean_of(participant: Participant, metrics: Mapping[str, Any]) -> dict[str, float]:
     """Return the machines' mean of each number. With a split batch, it goes by quota."""
     own = {key: float(value) for key, value in metrics.items() if _is_number(value)}

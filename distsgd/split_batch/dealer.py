@@ -140,6 +140,10 @@ class Dealer:
         turns = max(step.turns, USUAL_TURNS, 2 * options.together)
         return step._replace(turns=turns) if self.chooser and step.units == 1 else step
 
+    def safe(self, step: Step) -> Step:
+        """Keep its batches whole as long as the loss is unknown."""
+        return step._replace(grain=0) if self.agreed.cutting.loss == Loss.UNKNOWN else step
+
     @property
     def _grain(self) -> int:
         options = self.options

@@ -13,7 +13,7 @@ from distsgd.split_batch.quotas import Machine, Step
 
 FIGURES = "speeds"  # in a member's record
 STATE_SIZES = 3  # the model, and the two vectors of Adam or of split_local_sgd
-LOOK_S = 0.5
+LOOK_S = 0.2
 TIMING_PAUSE_S = 20.0  # before it times itself again, which costs the others nothing
 FIRST_PAUSE_S = 600.0  # before it tries the training again. Later pauses double
 SLOWER = 1.3  # it does so at once if the others' steps have become so much longer
@@ -30,6 +30,7 @@ class Standby:
         self._model_bytes = model_bytes(loop.worker)
         self._bytes_per_s = math.inf
         self._measure_at_s = -math.inf
+        self._has_published = False
 
     def publish(self, machines: Sequence[Machine], step: Step, total: int) -> None:
         """Tell those who wait how fast the members are."""
@@ -39,6 +40,10 @@ class Standby:
         figures = Figures([*machines], step, total - stepper.worker.step, state_bytes, step_bytes)
         membership = self.loop.lifecycle.membership
         membership.report = membership.report | {FIGURES: figures}
+        if not self._has_published:
+            self._has_published = True
+            membership.directory.hurry()
+            membership.look_now.set()
         if self._why is not None:
             self._why = None
             self.report(None)

@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 import torch
 
+from distsgd.integrations.parts import update_to_agreed
 from distsgd.integrations.split.evaluation import Evaluation
 
 BATCHES = [torch.full((1,), number + 1.0) for number in range(4)]
@@ -40,7 +41,7 @@ class Model(torch.nn.Module):
         return x * self.weight
 
 
-def evaluate(effect, sent, leads):
+def evaluate(effect, sent, leads, waits=None):
     """Return the outputs, and the number of batches that this machine has computed."""
     model = Model(effect)
     computed = []
@@ -53,7 +54,12 @@ def evaluate(effect, sent, leads):
         sent[key] = result
         return True
 
-    results = SimpleNamespace(is_shared=True, own=range(2) if leads else range(2, 4), send=send, arrived=sent.get)
+    def arrived(key, patience_s):
+        if waits is not None:
+            waits.append(patience_s > 0)
+        return sent.get(key)
+
+    results = SimpleNamespace(is_shared=True, own=range(2) if leads else range(2, 4), send=send, arrived=arrived)
     split = SimpleNamespace(leads=leads, results=lambda _: results, parameters=[model.weight], is_behind=False)
     split.note_saving = lambda seconds: None
     evaluation = Evaluation(split, len(BATCHES))
@@ -69,3 +75,23 @@ def test_the_first_machine_makes_each_call_that_changes_something(effect):
     sent = {}
     evaluate(EFFECTS[effect], sent, leads=False)
     assert evaluate(EFFECTS[effect], sent, leads=True) == ([2, 4, 6, 8], 2 if effect == "none" else 4)
+
+
+@pytest.mark.parametrize("has_helped", [False, True])
+def test_the_first_machine_waits_for_a_result_only_after_one_has_saved_it_time(has_helped):
+    sent = {}
+    waits = []
+    if has_helped:
+        evaluate(EFFECTS["none"], sent, leads=False)
+    evaluate(EFFECTS["none"], sent, leads=True, waits=waits)
+    assert waits == [False, has_helped]
+
+
+@pytest.mark.parametrize("owner", [None, 0])
+def test_a_metric_on_which_the_machines_agree_keeps_its_type(owner):
+    theirs = {"loss": 3.0, "samples": 8.0}
+    participant = SimpleNamespace(owner=owner, of_owner=lambda _: theirs, gather=lambda own: {0: theirs, 1: own})
+    participant.quota_of = lambda _: 1.0
+    metrics = {"loss": 2.0, "samples": 8, "name": "text"}
+    update_to_agreed(participant, metrics)
+    assert repr(metrics) == repr({"loss": 3.0 if owner == 0 else 2.5, "samples": 8, "name": "text"})

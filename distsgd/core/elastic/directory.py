@@ -1,5 +1,7 @@
 """Keeps a worker's record in the meeting place, and dials the workers whose records it finds there."""
 
+import math
+
 from distsgd.core.elastic.connections import Connections, Peer
 from distsgd.core.elastic.endpoint import ADDRESS, PORT, Endpoint
 from distsgd.core.elastic.rendezvous import View
@@ -30,6 +32,7 @@ class Directory:
         self.settings, self.links, self._every_s = settings, links, every_s
         self.entries: dict[int, Entry] = {}  # replaced as a whole, so that any thread may read it
         self._due_s = 0.0
+        self._written_s = -math.inf
         self._record = endpoint.announced(links.port) | {"size": settings.size, "processes": settings.local.size}
         self._record |= {"name": links.name, "compared": dict(settings.compared), "has_scaler": settings.has_scaler}
 
@@ -38,7 +41,12 @@ class Directory:
             rendezvous, rank, local_rank = self.settings.rendezvous, self.settings.rank, self.settings.local.rank
             is_server = getattr(rendezvous.store, "is_here", False)
             rendezvous.announce(rank, local_rank, step=step, is_server=is_server, **self._record, **more)
-            self._due_s = env.now() + max(self._every_s, rendezvous.store.poll_s)  # GCS allows no more
+            self._written_s = env.now()
+            self._due_s = self._written_s + max(self._every_s, rendezvous.store.poll_s)  # GCS allows no more
+
+    def hurry(self) -> None:
+        """Let the next record come as soon as the place allows."""
+        self._due_s = self._written_s + self.settings.rendezvous.store.poll_s
 
     def withdraw(self) -> None:
         rendezvous, rank = self.settings.rendezvous, self.settings.rank

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
 
-import torch
 from torch import nn
 from torch.optim import Optimizer
 from torch.optim.lr_scheduler import LRScheduler
@@ -187,10 +186,7 @@ class ElasticAccelerator:
         if self.loop is None:
             return iter(loader)
         self.loop.begin_evaluation()
-        return self.loop.other_batches(loader, iter(loader), self._is_evaluating)
-
-    def _is_evaluating(self) -> bool:
-        return not (torch.is_grad_enabled() and any(each.training for each in self.accelerator._models))
+        return self.loop.other_batches(loader, iter(loader), self.accelerator._models)
 
     @property
     def _is_idle(self) -> bool:

@@ -258,7 +258,8 @@ class ElasticFit:
         if self.participant.owner is not None:  # what training_step logs covers only each machine's samples
             logged = {each.meta.name for each in self.trainer.fit_loop.epoch_loop._results.values()}
             partial = {key: each for key, each in own.items() if {key, key.rpartition("_")[0]} & logged}
-            means |= mean_of(self.participant, partial)
+            if self.participant.of_owner(bool(partial)):
+                means |= mean_of(self.participant, partial)
         self._agreed.update({key: torch.full_like(torch.as_tensor(own[key]), mean) for key, mean in means.items()})
 
     def _until_over(self, advance: Callable[[], None]) -> None:

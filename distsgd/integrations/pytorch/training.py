@@ -85,9 +85,7 @@ class Training:
         return shared
 
     def other_batches(self, loader: DataLoader[Any], batches: Iterator[Any]) -> Iterator[Any]:
-        return self.loop.other_batches(
-            loader, batches, lambda: not (torch.is_grad_enabled() and self._is_in_train_mode)
-        )
+        return self.loop.other_batches(loader, batches, self._found.models.values())
 
     def watch_forward(self, module: nn.Module) -> bool:
         """Follow the calls of this module, from the running one on. Return False if it is not being trained."""

@@ -1,7 +1,10 @@
 """Ends the evaluations of a script with its own loop on an added machine, once the first machine trains on."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any
+
+import torch
+from torch import nn
 
 from distsgd.integrations.elastic.sources import stop_reading
 from distsgd.integrations.script_loop import shortening
@@ -18,14 +21,15 @@ class Evaluations:
         self.best_values = best_values
         self._was_short = False  # one since the last step
 
-    def batches(self, loader: Any, batches: Iterable[Any], is_evaluating: Callable[[], bool]) -> Iterator[Any]:
+    def batches(self, loader: Any, batches: Iterable[Any], models: Collection[nn.Module]) -> Iterator[Any]:
         """A pass over the training data may prepare the next epoch, so that is never shortened."""
         passes = self.passes
         is_other_data = getattr(loader, "dataset", None) is not getattr(passes.data.loader, "dataset", None)
         for number, batch in enumerate(batches):
             is_between_steps = passes.participant.phase in (Phase.BETWEEN_STEPS, Phase.BEHIND)
             is_needless = number and is_other_data and is_between_steps and passes.split.is_behind
-            if is_needless and is_evaluating() and shortening.is_allowed():
+            is_training = torch.is_grad_enabled() and any(each.training for each in models)
+            if is_needless and not is_training and shortening.is_allowed():
                 self._shorten(loader)
                 return
             yield batch

@@ -6,11 +6,13 @@ Nothing marks the end of such a script either. So the model shows the average wh
 
 import copy
 import sys
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Collection, Generator, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from enum import Enum, auto
 from pathlib import Path
 from typing import Any, NamedTuple
+
+from torch import nn
 
 from distsgd.core.joined import joined
 from distsgd.core.variables import COUNTERS, number_named, set_counter
@@ -202,12 +204,10 @@ class ScriptLoop:
         if is_own and participant.processes.do_all_call("an evaluation"):
             self.show_average()
 
-    def other_batches(self, loader: Any, batches: Iterator[Any], is_evaluating: Callable[[], bool]) -> Iterator[Any]:
+    def other_batches(self, loader: Any, batches: Iterator[Any], models: Collection[nn.Module]) -> Iterator[Any]:
         """Return those of any loader but the training's. An added machine may not need all."""
         is_shortened = self.evaluations is not None and self.participant.is_added and not self.participant.is_over
-        return (
-            self.evaluations.batches(loader, batches, is_evaluating) if self.evaluations and is_shortened else batches
-        )
+        return self.evaluations.batches(loader, batches, models) if self.evaluations and is_shortened else batches
 
     @contextmanager
     def averaged(self, *copies: Copy) -> Iterator[None]:

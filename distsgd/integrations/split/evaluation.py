@@ -19,6 +19,7 @@ from distsgd.own_loop.script.fingerprints import fingerprint
 from distsgd.split_batch.split import Split
 
 T = TypeVar("T")
+PATIENCE = 0.5  # of the time that the last result has saved. The first machine waits so long for the next
 
 
 class Evaluation:
@@ -32,6 +33,7 @@ class Evaluation:
         self._batch = -1
         self._calls = 0  # in this batch
         self._is_useful = True
+        self._patience_s = 0.0
         self._forms: dict[int, tuple[list[Any], Any]] = {}  # of this machine's own results, by call
         self._least_s: dict[int, float] = {}  # that each call has taken here
 
@@ -61,6 +63,7 @@ class Evaluation:
             return self._sent(compute, inputs, [*objects])
         if self._batch not in self._results.own and (found := self._received(inputs)):
             self.split.note_saving(self._least_s[self._calls])
+            self._patience_s = PATIENCE * self._least_s[self._calls]
             return found[0]  # type: ignore[no-any-return]
         begun_s = env.now()
         leaves, form = tree_flatten(result := compute())
@@ -82,7 +85,14 @@ class Evaluation:
         return result
 
     def _received(self, inputs: Any) -> list[Any]:
-        if self._calls not in self._forms or (found := self._results.arrived(self._key(inputs))) is None:
+        if self._calls not in self._forms:
+            return []
+        key = self._key(inputs)
+        begun_s = env.now()
+        found = self._results.arrived(key, self._patience_s)
+        self.split.note_saving(begun_s - env.now())
+        self._patience_s = 0.0
+        if found is None:
             return []
         devices, form = self._forms[self._calls]
         if found["form"] != str(form):

@@ -23,7 +23,7 @@ from distsgd.integrations.elastic.best_files import in_other_starts, share_files
 from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.elastic.team import Team
 from distsgd.integrations.muting.stages import MUTING
-from distsgd.integrations.parts import agreed_on, by_class, put_inside
+from distsgd.integrations.parts import by_class, put_inside, update_to_agreed
 from distsgd.integrations.patching import patched, surround, surround_all
 from distsgd.integrations.transformers.counters import Counters, best_folder, has_best
 from distsgd.integrations.transformers.evaluation import evaluate_together, needs_only_metrics
@@ -251,8 +251,7 @@ class ElasticTrainer(TrainerCallback):
             return evaluate_together(self.trainer, split, arguments[0], partial(evaluate, *arguments, **options))
         output = evaluate(*arguments, **options)
         if self.optimizer is not None and self.participant.shows_average and output.metrics:
-            agreed = agreed_on(self.participant, output.metrics)
-            output.metrics.update({key: each for key, each in agreed.items() if each != output.metrics[key]})
+            update_to_agreed(self.participant, output.metrics)
         return output
 
     def _agree_on_end(self, log_save_evaluate: Callable[..., None], *arguments: Any, **options: Any) -> None:

@@ -83,6 +83,7 @@ class Crew:
         """Note who has come and gone. Those that are `known` need no check, because lockstep has done that."""
         agreed = self.dealer.agreed
         step = self._worker.step
+        self.outbox.drop_backlogs_of_absent()
         peers = self.outbox.peers()
         stayed = {rank: each for rank, each in self.members.items() if each.peer is peers.get(rank)}
         self.members = {rank: stayed.get(rank) or CrewMember(rank, peer, step) for rank, peer in peers.items()}
@@ -95,8 +96,10 @@ class Crew:
     def usable(self) -> list[CrewMember]:
         """Return those that may get samples, once they are on time."""
         doubts = self.dealer.agreed.checks.doubts
-        trusted = (each for each in self.members.values() if str(each.rank) not in doubts)
-        return [each for each in trusted if self.may_work(each) and each.report and each.report.whole_s]
+        return [each for each in self._timed() if str(each.rank) not in doubts]
+
+    def _timed(self) -> list[CrewMember]:
+        return [each for each in self.members.values() if self.may_work(each) and each.report and each.report.whole_s]
 
     def may_work(self, member: CrewMember) -> bool:
         return self.accounts.may_work(member.rank, self.dealer.alone_s)
@@ -188,8 +191,7 @@ class Crew:
 
     def _judge_speeds(self, first: Machine) -> None:
         """A slow machine needs long for its checks, so this does not wait for them."""
-        timed = [each for each in self.members.values() if self.may_work(each) and each.report and each.report.whole_s]
-        machines = [first, *(each.machine(first) for each in timed)]
+        machines = [first, *(each.machine(first) for each in self._timed())]
         for rank, why in quotas.useless(machines, self.dealer.step, first.rank).items():
             if (report := self.members[rank].report) and report.is_settled:
                 self._dismiss(self.members[rank], Dismissal.SLOW, why)

@@ -18,7 +18,6 @@ from distsgd.split_batch.led.crew import Crew, CrewMember
 from distsgd.split_batch.led.messages import Closing, Order, OrderKind
 from distsgd.split_batch.led.outbox import Outbox
 from distsgd.split_batch.led.planner import Planner
-from distsgd.split_batch.options import Loss
 from distsgd.split_batch.quotas import Deal, Machine, Step
 
 
@@ -64,8 +63,7 @@ class FirstMachine:
 
     @property
     def _step(self) -> Step:
-        step = self.dealer.step._replace(turns=1)
-        return step._replace(grain=0) if self.dealer.agreed.cutting.loss == Loss.UNKNOWN else step
+        return self.dealer.safe(self.dealer.step._replace(turns=1))
 
     def machines(self, members: Collection[CrewMember]) -> list[Machine]:
         own = self._own
@@ -122,12 +120,17 @@ class FirstMachine:
         """A script may have read ahead by the last deal. So the others count as members of it, without samples."""
         dealer = self.dealer
         agreed = dealer.agreed
-        agreed.is_led = agreed.checks.is_running = False
+        agreed.checks.is_running = False
         agreed.chosen_for_s = 0.0
         agreed.deal = checking_deal(self.machines(self.crew.members.values()), self._step, is_free=False)
         self.crew.members = {}
-        self._membership.use_team(None, Patience())
+        self.end_leading()
         return self._send(OrderKind.MEET, details)
+
+    def end_leading(self) -> None:
+        """Let all members share the sums again."""
+        self.dealer.agreed.is_led = False
+        self._membership.use_team(None, Patience())
 
     def assign(self, details: dict[str, Any]) -> Order:
         """Divide the step among those that are on time, and tell all."""

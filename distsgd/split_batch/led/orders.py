@@ -239,10 +239,9 @@ class Orders:
         return is_asked and self._membership.leads
 
     def end_in_lockstep(self) -> None:
-        """Let all members share the sums again. No step may follow."""
-        self.dealer.agreed.is_led = False
+        """No step may follow."""
         self._transport.sums.least_step = self._worker.step + 1
-        self._membership.use_team(None, Patience())
+        self.first.end_leading()
 
     def end(self) -> bool:
         """Note that the script ends the training. Return False if the first machine's does not."""

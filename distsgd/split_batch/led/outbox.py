@@ -2,6 +2,7 @@
 
 import itertools
 from collections.abc import Collection
+from functools import partial
 from typing import Any
 
 from distsgd.core.elastic.backlog import Backlog, StateCopy
@@ -25,9 +26,13 @@ class Outbox:
         """Return the added machines that get its orders, by rank."""
         membership = self.membership
         members = membership.view.members if membership.is_member else {}
-        self._backlogs = {name: each for name, each in self._backlogs.items() if name in members.values()}
         left_out = {membership.name, *self._dismissed}
         return {rank: membership.links.peer(name) for rank, name in members.items() if name not in left_out}
+
+    def drop_backlogs_of_absent(self) -> None:
+        membership = self.membership
+        are_members = partial(membership.are_members, membership.name)
+        self._backlogs = {name: each for name, each in self._backlogs.items() if are_members(name)}
 
     def backlog_of(self, name: str, state: StateCopy | None = None) -> Backlog:
         if name not in self._backlogs:

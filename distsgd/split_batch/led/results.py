@@ -49,10 +49,12 @@ class Results:
         self._membership.links.send(self.orders.added.inbox.leader, (RESULT, self._number, *key), [torch.cat(pieces)])
         return True
 
-    def arrived(self, key: tuple[int, ...]) -> State | None:
+    def arrived(self, key: tuple[int, ...], patience_s: float = 0.0) -> State | None:
+        name = RESULT, self._number, *key
         with self._membership.changed:
             peers = self.orders.first.outbox.peers().values()
-            found = [piece for peer in peers for piece in peer.inbox.pop((RESULT, self._number, *key), ())]
+            self._membership.changed.wait_for(lambda: any(name in peer.inbox for peer in peers), patience_s)
+            found = [piece for peer in peers for piece in peer.inbox.pop(name, ())]
         return unpacked(iter(found[:1])) if found else None
 
     def _drop_earlier(self) -> None:

@@ -78,14 +78,13 @@ class Lockstep:
             return why
         dealer.machines = machines = [each for each in machines if each.rank not in reasons]
         if self._must_check(reports):
-            step = dealer.step._replace(grain=0) if agreed.cutting.loss == Loss.UNKNOWN else dealer.step
-            agreed.deal = checking_deal(machines, step, dealer.options.is_free)
+            agreed.deal = checking_deal(machines, dealer.safe(dealer.step), dealer.options.is_free)
             dealer.changes += 1
             return None
         if dealer.chooser and not is_repeat and any(each.whole_s for each in reports.values()):
             self._choose(dealer.chooser)
         step = dealer.step._replace(turns=dealer.rounds[0])
-        best = Deal.best(machines, step._replace(grain=0) if agreed.cutting.loss == Loss.UNKNOWN else step)
+        best = Deal.best(machines, dealer.safe(step))
         old = agreed.deal
         is_valid = old and not (are_new or reasons) and (old.step.grain or old.step.turns == step.turns)
         is_valid = is_valid and old and all(math.isfinite(each.whole_s) for each in old.machines)
