@@ -26,7 +26,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Coroutine, Generator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple, Protocol, TypeVar
 
 from torch import Tensor
@@ -68,6 +68,15 @@ class Group:
     def __hash__(self) -> int:
         # This takes constant time, because one step can look up thousands of groups.
         return hash((len(self.ranks), self.ranks[:2]))
+
+
+@dataclass
+class LateStep:
+    """A step that was postponed: the mean gradient, and the optimizer's settings of that time."""
+
+    g: Vector | None  # None: no worker had a gradient
+    rates: list[float]
+    terms: dict[str, Any] = field(default_factory=dict)  # what else the runtime needs
 
 
 class Layer(NamedTuple):
@@ -173,6 +182,15 @@ class Worker(Protocol):
 
         Pass `prepared=True` if g is already clipped and includes weight decay.
         """
+
+    def postpone(self, g: Vector) -> Handle[LateStep] | None:
+        """Start the mean of the gradient g over all workers, for a later step. Return None if this worker is alone."""
+
+    def descend_late(self, x: Vector, step: LateStep) -> Vector:
+        """Return x after a postponed step, which is clipped as a whole. The schedule does not advance."""
+
+    def descend_ahead(self, x: Vector, g: Vector) -> Vector:
+        """Do what `descend` does, but leave the optimizer's state as it was."""
 
     def prepared(self, x: Vector, g: Vector, plain: bool = False) -> Vector:
         """Return g after clipping and weight decay at x. Use this before you sum or send gradients.
@@ -302,8 +320,8 @@ class Algorithm(Protocol):
         synchronous: all workers take the same number of steps. The default is True.
         serve(worker): a second generator, which runs on each parameter server and yields its shard of the centre.
         sends: the set of its kinds of message: "gradients" (`gradient` with `mean_over`), "changes" (`all_reduce`
-            with `since`, awaited at once), "early changes" (awaited steps later) or "differences" (`compressed`).
-            These can be compressed. The default, "parameters", cannot.
+            with `since`, awaited at once), "early changes" (awaited steps later), "early gradients" (`postpone`) or
+            "differences" (`compressed`). These can be compressed. The default, "parameters", cannot.
         adapt_compression(compression): returns the compression that its workers use instead of the given one.
         goes_on: it can continue while workers are absent, because it only takes means. With "early changes" in
             `sends`, they go on in the background until they are awaited.

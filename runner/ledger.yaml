@@ -1915,3 +1915,7 @@ sampling/dirichlet:
 model/*:
   norm: batch
   groups: null
+compression/rotated:
+  _target_: algorithms.compression.rotation.Rotated
+  bits: 4
+  feedback: true

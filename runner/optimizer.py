@@ -3,6 +3,7 @@
 import inspect
 import warnings
 from collections.abc import Sequence
+from contextlib import nullcontext
 from functools import cached_property
 from typing import Any
 
@@ -10,7 +11,9 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.compression.pieces import Sliced
+from distsgd.algorithms.worker import LateStep
 from distsgd.core.conf.build import build, locate
+from distsgd.core.late_steps import forgetting, rates_of, using_rates
 from distsgd.core.torch_shortcuts import bare_step, fused_sgd_step, without_compiler
 from distsgd.core.torch_shortcuts import spare_the_compiler as spare_the_compiler
 from distsgd.errors import require
@@ -107,13 +110,39 @@ class LocalOptimizer:
             x = self._step(x, g)
             group["weight_decay"] = decay
             return x
-        return self._step(x, g if prepared or self.clip_norm is None else clipped(g, self.clip_norm))
+        return self._step(x, g if prepared else self._clipped(g))
+
+    def rates(self) -> list[float]:
+        return rates_of(self.optimizer.param_groups)
+
+    def descend_late(self, x: Tensor, step: LateStep) -> Tensor:
+        """See `algorithms.worker.Worker`, also for `descend_ahead`."""
+        assert step.g is not None
+        with using_rates(self.optimizer.param_groups, step.rates):
+            return self._moved(x, self._clipped(step.g))
+
+    def descend_ahead(self, x: Tensor, g: Tensor) -> Tensor:
+        needed_hooks = self._needs_hooks
+        self._needs_hooks = False
+        with forgetting(self.optimizer):
+            x = self._moved(x, self._clipped(g))
+        self._needs_hooks = needed_hooks
+        with warnings.catch_warnings(action="ignore", category=UserWarning) if needed_hooks else nullcontext():
+            self.count_step()  # torch's schedulers warn that the optimizer has not stepped yet
+        return x
+
+    def _clipped(self, g: Tensor) -> Tensor:
+        return g if self.clip_norm is None else clipped(g, self.clip_norm)
 
     def _step(self, x: Tensor, g: Tensor) -> Tensor:
+        x = self._moved(x, g)
+        self.count_step()
+        return x
+
+    def _moved(self, x: Tensor, g: Tensor) -> Tensor:
         x = self._update(x if self.overwrites_x else x.clone(), g)  # x may have been sent
         if self.overwrites_x:
             self._let_go()
-        self.count_step()
         return x
 
     def _update(self, x: Tensor, g: Tensor) -> Tensor:

@@ -20,7 +20,7 @@ from gloo_processes import run_in_group
 from memory.worker_life import MODEL_BYTES, WIDTHS, phases, plain_sgd, short_life
 
 from distsgd.core.conf.options import options_of, read_option
-from distsgd.core.survival import check_survives
+from distsgd.core.survival import check_survives, sends_early
 from distsgd.runner.configuration.compose import compose_all
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.resolve import resolve
@@ -87,7 +87,7 @@ def steps_of(config: Config) -> int:
     algorithm = make_algorithm(config)
     final = getattr(algorithm, getattr(algorithm, "final_part", ""), algorithm)
     period = Asked(config).steps_between or int(getattr(final, "period", 1))
-    overlaps = memory.shape_of(algorithm)[1] or "early changes" in getattr(algorithm, "sends", ())
+    overlaps = memory.shape_of(algorithm)[1] or sends_early(algorithm)
     return min(2 * period, period + 2) + 2 * bool(overlaps) + (final is not algorithm)
 
 

@@ -22,7 +22,7 @@ from distsgd.algorithms.compression.number_types import as_real, in_type_of, wid
 from distsgd.algorithms.compression.pieces import pieces_on
 from distsgd.errors import ConfigError
 
-SUITS = Encoding.suits | {"early changes"}
+SUITS = Encoding.suits | {"early changes", "early gradients"}
 GATHER = sum(1 << 56 - 7 * i for i in range(8))
 """Multiplying by this packs the lowest bits of 8 bytes into the highest byte."""
 COPIES = sum(1 << 8 * i for i in range(8))

@@ -49,6 +49,7 @@ class Choice:
     by_speed: bool = False
     kept: float | None = None  # of top_k
     one_in: int | None = field(default=None, kw_only=True)  # of sparse_2bit
+    bits: int | None = field(default=None, kw_only=True)  # of step_ahead's compression
 
     @property
     def codec(self) -> str | None:
@@ -88,12 +89,13 @@ class Choice:
 
     @property
     def _of_compression(self) -> dict[str, float]:
-        return {key: value for key in ("rank", "kept", "one_in") if (value := getattr(self, key))}
+        return {key: value for key in ("rank", "kept", "one_in", "bits") if (value := getattr(self, key))}
 
     @property
     def title(self) -> str:
         parts = [f"every {self.period} steps" if self.period else None, self.compression]
         parts += [f"1 value in {self.one_in}"] * bool(self.one_in)
+        parts += [f"{self.bits} bits"] * bool(self.bits)
         return f"{self.method} ({', '.join(filter(None, parts))})" if any(parts) else self.method
 
 

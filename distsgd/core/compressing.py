@@ -13,6 +13,7 @@ from distsgd.algorithms.worker import Group, Payload, Vector, Worker
 from distsgd.core.stand_in import StandIn
 
 Since = Vector | float | None  # the last value that all members shared; None: send x itself
+UNSENT = "unsent"  # in a compression's memory: the error of the last message in the background
 
 
 async def compressed_mean(
@@ -48,10 +49,21 @@ def overwrite(x: Sliced, values: Vector) -> None:
 class EarlyChange:
     """The message of a mean in the background, in which each member sends its whole change to all others."""
 
-    def __init__(self, encoding: Encoding, worker: Worker, x: Vector, since: Vector | float) -> None:
+    def __init__(
+        self,
+        encoding: Encoding,
+        worker: Worker,
+        x: Sliced,
+        since: Vector | float,
+        *,
+        memory: Memory | None = None,
+        room: Room = Room(),  # noqa: B008 - it cannot change
+    ) -> None:
         change, self._since, self._whole = Change(since, x), since, slice(0, len(x))
         self._like = torch.empty((), dtype=change.dtype, device=x.device).expand(len(x))  # it holds no memory
         self._coder = Coder(encoding, worker, self._like, 1)
+        if memory is not None and encoding.feedback:
+            memory[UNSENT] = self._coder.feed_back(memory.get(UNSENT), len(x), room)
         self.payload = tuple(part[0] for part in self._coder.encoded(lambda piece: change[piece][None], self._whole))
 
     def mean(self, payloads: Mapping[int, Payload]) -> Vector:

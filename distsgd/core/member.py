@@ -13,7 +13,7 @@ import torch
 from distsgd.algorithms.compression.encoding import Compression, Encoding, Memory, Nothing
 from distsgd.algorithms.compression.pieces import Change, Kept
 from distsgd.algorithms.topology import Graph
-from distsgd.algorithms.worker import Group, Handle, Payload, Vector, Worker
+from distsgd.algorithms.worker import Group, Handle, LateStep, Payload, Vector, Worker
 from distsgd.core.aliases import alias
 from distsgd.core.clock import TimeBreakdown
 from distsgd.core.compressing import EarlyChange, Since, compressed_mean, overwrite
@@ -23,7 +23,7 @@ from distsgd.core.missed import Missed
 from distsgd.core.seeds import stream_seed
 from distsgd.core.serialization import decode, encode
 from distsgd.core.stand_in import STAND_IN, StandIn
-from distsgd.core.survival import methods_in
+from distsgd.core.survival import methods_in, sends_early
 from distsgd.core.vectors import as_it_is
 from distsgd.errors import RunFailedError
 
@@ -215,6 +215,22 @@ class Member(ABC):
     def descend(self, x: Vector, g: Vector, prepared: bool = False) -> Vector:
         return x if self.optimizer is None else self.optimizer.descend(x, g, prepared)
 
+    def postpone(self, g: Vector) -> Handle[LateStep] | None:
+        return self.postponed(g, self.all_reduce)
+
+    def postponed(self, g: Vector, start: Callable[..., Handle[Vector]]) -> Handle[LateStep] | None:
+        """Do what `postpone` does, with this function in place of `all_reduce`."""
+        if self.size == 1:
+            return None
+        rates = [] if self.optimizer is None else self.optimizer.rates()
+        return then(start(g, self.everyone, 0.0, GRADIENTS), lambda mean: LateStep(mean, rates))
+
+    def descend_late(self, x: Vector, step: LateStep) -> Vector:
+        return x if self.optimizer is None else self.optimizer.descend_late(x, step)
+
+    def descend_ahead(self, x: Vector, g: Vector) -> Vector:
+        return x if self.optimizer is None else self.optimizer.descend_ahead(x, g)
+
     def kept(self, x: Vector, over: Vector | None = None) -> Vector:
         return self.memory.kept(x, over)
 
@@ -318,7 +334,7 @@ class Member(ABC):
             if compression is not None and hasattr(part, "adapt_compression"):
                 compression = part.adapt_compression(compression)
         self.compression = compression
-        self.overlaps_means = "early changes" in getattr(algorithm, "sends", ())
+        self.overlaps_means = sends_early(algorithm)
         self._uses_compression = type(algorithm).__module__.startswith("distsgd.")
 
     async def _compressed_gradient(self, gradient: Handle[Vector], group: Group) -> Vector:
@@ -361,10 +377,13 @@ class Member(ABC):
 
     def _overlapped_mean(self, since: Vector | float, x: Vector, group: Group) -> Handle[Vector]:
         """Send the compressed change to all other members now, and average when the handle is awaited."""
-        if not isinstance(x, torch.Tensor):  # a timing-only run
+        if isinstance(x, StandIn):  # a timing-only run
             return then(self.gather(self.compressed(x), group), lambda _: x)
-        change = EarlyChange(self._encoding, cast("Worker", self), x, since)
-        return then(self.gather(change.payload, group), change.mean)
+        memory = self.error_feedback.setdefault(GRADIENTS, {}) if self._encoding.feedback else None
+        change = EarlyChange(self._encoding, cast("Worker", self), x, since, memory=memory, room=self.memory.room)
+        gathered = self.gather(change.payload, group)
+        change.payload = ()  # the transport may have its own copy
+        return then(gathered, change.mean)
 
     def with_unsent(self, x: Vector, of: str = "") -> Vector:
         return x if (unsent := self.unsent(x, of)) is None else x - unsent

@@ -36,7 +36,17 @@ def replays(algorithm: Any) -> bool:
 
 def shares_optimizer(algorithm: Any) -> bool:
     """Workers that average only gradients stay equal only if their optimizers are equal too."""
-    return "gradients" in getattr(algorithm, "sends", ())
+    return "gradients" in getattr(algorithm, "sends", ()) or steps_ahead(algorithm)
+
+
+def steps_ahead(algorithm: Any) -> bool:
+    """Return whether a method postpones its steps until their mean gradient has arrived."""
+    return "early gradients" in getattr(algorithm, "sends", ())
+
+
+def sends_early(algorithm: Any) -> bool:
+    """Return whether a method awaits its means in later steps."""
+    return "early changes" in getattr(algorithm, "sends", ()) or steps_ahead(algorithm)
 
 
 def gossips(algorithm: Any) -> bool:

@@ -51,6 +51,7 @@ NEEDED = {  # by feature and by owner. An owner is a path, a class to call, or a
         "torch.amp.GradScaler": "_found_inf_per_device",
         "torch.utils.data.DataLoader": "_get_iterator",
     },
+    "step_ahead": {"torch.nn.utils.clip_grad": "_clip_grads_with_norm_"},
     "replicate()": {"state": "_param_list _init_args"},
 }
 

@@ -23,7 +23,7 @@ from distsgd.core.conf.options import RUNNER_KEYS, options_of, read_option
 from distsgd.core.graphs.naming import is_path
 from distsgd.core.graphs.objects import as_topology
 from distsgd.core.graphs.weights import fingerprint
-from distsgd.core.survival import methods_in, reuses_memory, steps_in_place
+from distsgd.core.survival import methods_in, reuses_memory, steps_ahead, steps_in_place
 from distsgd.errors import ConfigError, require
 
 AUTO = "auto"  # not in conf/, because `own_loop.auto` chooses one of the methods there
@@ -56,7 +56,11 @@ class Method:
     @cached_property
     def reads_gradients(self) -> bool:
         compresses = self.compression is not None and "gradients" in getattr(self.algorithm, "sends", ())
-        return compresses or not self.steps_in_place
+        return compresses or self.steps_ahead or not self.steps_in_place
+
+    @cached_property
+    def steps_ahead(self) -> bool:
+        return steps_ahead(self.algorithm)
 
     @property
     def classes(self) -> str:
@@ -66,6 +70,11 @@ class Method:
     def shares_gradients(self) -> bool:
         """Whether all workers step along the same gradient, which may be compressed."""
         return getattr(self.algorithm, "sends", None) == {"gradients"}
+
+    @property
+    def shares_weights(self) -> bool:
+        """Whether all workers take the same steps, even if provisional ones come between."""
+        return self.shares_gradients or self.steps_ahead
 
     @property
     def keeps_workers_equal(self) -> bool:

@@ -16,6 +16,7 @@ from torch import Tensor, nn
 
 from distsgd.algorithms.compression.encoding import Memory
 from distsgd.algorithms.worker import Vector
+from distsgd.core.real.driver import drive
 from distsgd.core.serialization import instances_in, state_of
 from distsgd.core.torch_shortcuts import version
 from distsgd.errors import LoopError
@@ -145,7 +146,7 @@ class Stepper:
         """Whether the model may differ from that of other workers."""
         worker = self.worker
         has_met = worker.met_at == worker.step and (self.iterate is None or self.flat.shows(self.iterate))
-        is_average = self.is_closed or worker.is_over or self.reduction.is_paused or has_met
+        is_average = self.is_closed or worker.is_over or self.reduction.is_paused or has_met or worker.late.is_due
         return worker.size > 1 and not (is_average or self.method.shares_gradients or self.reduction.spans_all)
 
     @property
@@ -203,6 +204,7 @@ class Stepper:
             self.replace_method(method, self.worker.offload)
 
     def _abandon(self) -> None:
+        self.worker.late.drop()
         if self._requests is not None:
             self.worker.drain()
             self._requests.close()
@@ -238,6 +240,56 @@ class Stepper:
             self._check_lr()
             request.answer(self._gradient(is_empty))
             self._advance()
+
+    def begin_step(self) -> None:
+        """Show the weights at which the coming gradient is computed, if the model has had the true ones so far."""
+        if self.worker.late.is_due:
+            self._keep_edits()
+            self.worker.late.catch_up()
+
+    def true_weights(self) -> Vector:
+        """Return the model's weights, unless they are provisional."""
+        algorithm: Any = self.method.algorithm
+        if not self._is_ahead or self.worker.late.is_due:
+            return self.flat.read()
+        return self.worker.memory.on_device(algorithm.iterate(self.worker.state))
+
+    @property
+    def _is_ahead(self) -> bool:
+        algorithm: Any = self.method.algorithm
+        state = self.worker.state
+        return bool(self.method.steps_ahead and self.request and algorithm.iterate(state) is not algorithm.mass(state))
+
+    def _keep_edits(self) -> None:
+        """The script may have changed the true weights since the last step, as by clamping one."""
+        if self.worker.late.is_due:
+            algorithm: Any = self.method.algorithm
+            algorithm.iterate(self.worker.state).data.copy_(self.flat.read())
+
+    def settle(self, stays_ahead: bool = False) -> None:
+        """Wait for the gradient that a method has sent ahead, and take its true step. No other worker has to.
+
+        If it `stays_ahead`, the next gradient is still computed at the provisional weights, if there are any yet.
+        """
+        worker = self.worker
+        if not self._is_ahead:
+            return
+        algorithm: Any = self.method.algorithm
+        self.boundary("averaged()")
+        loaded = self.flat.read().clone() if self.was_loaded else None
+        stays_ahead &= hasattr(algorithm, "update_iterate") and not worker.late.waits and loaded is None
+        self._keep_edits()
+        self._boundary = self.iterate = None
+        self._vectors = []
+        worker.memory.is_frozen = False
+        with self.watch:
+            drive((algorithm.update_iterate if stays_ahead else algorithm.settle)(worker, worker.state))
+        self.start(Boundary(worker.state, worker.error_feedback, worker.step))
+        self.iterate = algorithm.iterate(worker.state)
+        worker.met_at = worker.step
+        if loaded is not None:
+            self.flat.write(loaded, with_loan=True)
+            self.keep_weights()
 
     def _gradient(self, is_empty: bool) -> Vector:
         g = self.inner.gradient(self.reads_gradients, is_empty)
@@ -312,6 +364,7 @@ class Stepper:
 
     def finish(self) -> None:
         """Let the method end as it does in `run-experiment`: complete its round, and merge all messages."""
+        self.settle()
         boundary, self.worker.is_over = self.boundary("finish()"), True
         if self.method.synchronous or self._requests is None:
             last = None if self.iterate is None or self.flat.shows(self.iterate) else self.iterate
@@ -332,6 +385,7 @@ class Stepper:
         for hook in self._hooks:
             hook.remove()
         self.reduction.close()
+        self.worker.late.clipping.end()
         if self.worker.mesh.is_elastic:
             self.worker.close()
         elif drain and (self.method.synchronous or self.worker.is_over):

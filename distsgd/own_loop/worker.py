@@ -11,7 +11,7 @@ from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import Nothing
 from distsgd.algorithms.pace import SPEEDS
-from distsgd.algorithms.worker import Group, Handle, Payload, Vector, Worker
+from distsgd.algorithms.worker import Group, Handle, LateStep, Payload, Vector, Worker
 from distsgd.core.clock import clock_for
 from distsgd.core.compressing import Since, overwrite
 from distsgd.core.environment import env
@@ -24,6 +24,7 @@ from distsgd.core.real.worker import GradientRequest, RealWorker
 from distsgd.core.serialization import instances_in
 from distsgd.core.vectors import as_it_is
 from distsgd.errors import ConfigError, LoopError
+from distsgd.own_loop.ahead.late_steps import LateSteps
 from distsgd.own_loop.by_speed.loop import CommonSteps, Stopwatch, UsersLoop
 from distsgd.own_loop.diagnosis.nans import Cause, Nans, sum_of
 from distsgd.own_loop.method import Method
@@ -82,6 +83,7 @@ class LoopWorker(RealWorker):
         )
         self.inner, self.wire.counts_inside = inner, False
         self.peers: Peers = AllPeers(layout)
+        self.late = LateSteps(self, inner)
         self.use_method(method, offload)
         self.resumed: Any = None  # the state that the method gets when it starts
         self.given_loss: Tensor | float | None = None
@@ -109,6 +111,10 @@ class LoopWorker(RealWorker):
         is_empty = len(self.inner.flat.home) == 0  # FSDP2 may leave a process no part of a small trained layer
         self.compress(Nothing() if method.compression and is_empty else method.compression, method.algorithm)
         self.use_memory(method.algorithm, offload)
+        if method.steps_ahead:
+            self.late.clipping.begin()
+        else:
+            self.late.clipping.end()
 
     def backlog(self) -> int:
         """A process without any trained weights must take as many means as the others."""
@@ -193,6 +199,27 @@ class LoopWorker(RealWorker):
     def descend(self, x: Vector, g: Vector, prepared: bool = False) -> Vector:
         self.knows_lr = False
         return self.inner.descend(x, g, prepared)
+
+    def postpone(self, g: Vector) -> Handle[LateStep] | None:
+        self._check_own(g)
+        return self.late.postpone(self._start_gradient_mean)
+
+    def _start_gradient_mean(self, gradient: Any) -> Handle[Vector]:
+        if self.compression is not None:
+            return self._overlapped_mean(0.0, gradient, self.everyone)
+        return self.mean_in_place(gradient[:], self.everyone, None)
+
+    def descend_late(self, x: Vector, step: LateStep) -> Vector:
+        return self.late.descend_late(x, step)
+
+    def descend_ahead(self, x: Vector, g: Vector) -> Vector:
+        self._check_own(g)
+        self.knows_lr = False
+        return self.late.descend_ahead(x)
+
+    def _check_own(self, g: Vector) -> None:
+        if not self.inner.is_own(g):
+            raise LoopError(f"{self.name} has changed its gradient; in a loop, it can only step ahead with it as it is")
 
     def gradient(self, x: Vector, mean_over: Group | None = None) -> Handle[Vector]:
         is_early = self.compresses_early and mean_over == self.everyone

@@ -354,7 +354,7 @@ class Participant:
 
     def keep_edit(self) -> None:
         """Let a change of the average outlast `averaged()`, if all workers have the same weights anyway."""
-        if self.shows_average and self._stepper.method.shares_gradients:
+        if self.shows_average and self._stepper.method.shares_weights:
             self._average.hidden[0].x.data.copy_(self._stepper.flat.read())
 
     def expect_state_dict(self) -> None:

@@ -35,6 +35,7 @@ class Attempt:
     missing: list[Part] = field(default_factory=list)  # of late machines, until this one has been given them
     totals: dict[str, list[float]] = field(default_factory=dict)  # that all machines have counted, by what they count
     lacks_counts: bool = False  # of some machine, in those
+    tokens: float | None = None  # of this machine, if the script divides the step's loss by their number
     kept_loss: float = 0.0  # of the samples that were in time
 
 

@@ -19,6 +19,7 @@ from distsgd.split_batch.checks.checking import Checks
 from distsgd.split_batch.debts import Debts
 from distsgd.split_batch.exactness import Inexact
 from distsgd.split_batch.lockstep import choice
+from distsgd.split_batch.lockstep.swings import Swings
 from distsgd.split_batch.options import Cutting, Loss, StepOptions
 from distsgd.split_batch.quotas import Balance, Deal, Machine, Step
 from distsgd.split_batch.settings import Settings
@@ -67,6 +68,9 @@ class Agreed:
     is_forced: bool = False  # batches are cut although their loss speaks against it
     checks: Checks = field(default_factory=Checks)
     is_led: bool = False  # the first machine gives orders. Otherwise all are in lockstep, and deal together
+    next_deal: int = 0  # the step, if they step ahead
+    last_deal: int = 0
+    swings: Swings = field(default_factory=Swings)
 
     def __post_init__(self) -> None:
         self.inexact = self.inexact or (0 if self.was_exact else int(Inexact.UNRECORDED))
@@ -75,6 +79,7 @@ class Agreed:
         deal = self.deal and [[*map(list, self.deal.machines)], [*self.deal.step]]
         parts = {"cutting": [*map(int, self.cutting)], "debts": vars(self.debts), "balance": [*self.balance]}
         parts["checks"] = vars(self.checks)
+        parts["swings"] = vars(self.swings)
         return vars(self) | parts | {"deal": deal, "was_exact": not self.inexact}
 
     @classmethod
@@ -85,6 +90,7 @@ class Agreed:
         agreed.debts = Debts(**state["debts"])
         agreed.balance = Balance(*state["balance"])
         agreed.checks = Checks(**state["checks"]) if "checks" in state else Checks(spared=[*agreed.arrivals])
+        agreed.swings = Swings(**state.get("swings", {}))
         return agreed
 
 
@@ -126,6 +132,8 @@ class Dealer:
     @property
     def rounds(self) -> tuple[int, int]:
         """The method's period, and the steps that its mean takes to arrive."""
+        if self.stepper.method.steps_ahead:
+            return 1, 2  # until all know whether it has
         part = next((each for each in methods_in(self.stepper.method.algorithm) if hasattr(each, "period")), None)
         return getattr(part, "period", 1), int(getattr(part, "overlap", 0) or 0)
 
@@ -192,8 +200,9 @@ class Dealer:
         cuts = deal is not None and deal.step.grain > 0 and (is_shared or deal.spare_samples < 0)
         has_batch_norm = self.batch_norms.are_live
         holds = {
-            Inexact.LOCAL_STEPS: not (method.shares_gradients or (is_alone and method.name in PLAIN_WHEN_ALONE)),
-            Inexact.COMPRESSION: method.shares_gradients and not (is_alone or method.keeps_workers_equal),
+            Inexact.LOCAL_STEPS: not (method.shares_weights or (is_alone and method.name in PLAIN_WHEN_ALONE)),
+            Inexact.COMPRESSION: method.shares_weights and method.compression is not None and not is_alone,
+            Inexact.STEP_AHEAD: method.steps_ahead and not is_alone,
             Inexact.JOINED_BATCHES: deal is not None and self._joins_batches(deal),
             Inexact.FORCED_CUT: cuts and agreed.is_forced,
             Inexact.BATCH_NORM_PARTS: cuts and has_batch_norm,

@@ -1,4 +1,4 @@
-"""With local steps, a machine that fails takes the work of its last round with it. The others then make that up."""
+"""With local steps or `step_ahead`, a machine that fails takes its last work with it. The others make that up."""
 
 from collections.abc import Collection
 from dataclasses import dataclass, field
@@ -21,6 +21,10 @@ class Debts:
         """Note that so many steps have reached the model, as far as their machines have `stayed`."""
         self.owed += [batch for _, rank, batch in self.unmerged if rank not in stayed]
         self.unmerged = [each for each in self.unmerged if each[1] in stayed and each[0] >= merged_steps]
+
+    def note_arrival(self, step: int, ranks: Collection[int]) -> None:
+        """Note that these machines' work of one step has reached the model."""
+        self.unmerged = [each for each in self.unmerged if each[0] != step or each[1] not in ranks]
 
     def take(self, samples: int, may_cut: bool) -> list[Batch]:
         """Remove about so many samples from the debts, and return them."""

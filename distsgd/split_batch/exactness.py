@@ -21,6 +21,7 @@ class Inexact(IntFlag):
     OTHER_LOSS = 4096
     SAME_SAMPLES = 8192
     OTHER_RESULT = 16384
+    STEP_AHEAD = 32768
 
     @property
     def texts(self) -> list[str]:
@@ -32,6 +33,7 @@ TEXTS = {
     Inexact.UNRECORDED: "a step was not exact under an earlier version, which did not record why",
     Inexact.LOCAL_STEPS: "the method has taken local steps instead of the script's own",
     Inexact.COMPRESSION: "the gradients were compressed",
+    Inexact.STEP_AHEAD: "each gradient was computed one step ahead, at provisional weights",
     Inexact.JOINED_BATCHES: "one pass held samples of several of the script's batches, which may change its loss",
     Inexact.FORCED_CUT: "--set cut=true has cut batches whose loss may not follow from their parts",
     Inexact.BATCH_NORM_PARTS: "BatchNorm has normalized each machine's part of a batch by itself, as under DDP",

@@ -26,6 +26,8 @@ NO_QUOTAS = (
     "CANNOT KEEP THE QUOTAS, because a step cannot be split. So one machine does all the work. "
     "To deal out whole steps, leave out --method, or use --method split_local_sgd"
 )
+UNSTABLE = "finds that step_ahead is UNSTABLE at this learning rate: the provisional steps overshoot"
+NAME_ANOTHER = ". Lower the rate, or leave out --method"
 CANNOT_FOLLOW = "its link cannot carry one gradient in each step"
 LOSSES = {Loss.MEAN: "a mean over samples", Loss.TOKEN_MEAN: "a mean over tokens", Loss.SUM: "a sum"}
 

@@ -75,6 +75,7 @@ class Split:
         self._short_evaluations = 0
         self._idle_steps = 0  # of the first machine in a row
         loop.use_split_batch(self.orders)
+        loop.worker.late.waits = True
         loop.settings |= {"step": str(options.shape), "quotas": str([*settings.quotas]), "cut": str(settings.cut)}
         loop.settings |= {"check": str(settings.check), "parameter groups": str(len(loop.stepper.inner.groups))}
         if chooser:
@@ -262,6 +263,8 @@ class Split:
         if self._attempt is None:
             self._attempt = Attempt(0.0, [*self.dealer.agreed.debts.owed], timer=Timer(self._worker))
             self._closer.forget()
+            with plain_arithmetic(self._stepper.flat.device):
+                self._stepper.begin_step()
             if self._loop.transport:
                 self._loop.transport.contributors = set()
         if not self.is_alone:
@@ -341,6 +344,8 @@ class Split:
             return attempt.totals[of]
         own = inside(self._stepper, counts)
         if not self._shares_gradients:
+            if attempt and of != "batches":
+                attempt.tokens = own[0]
             return [each / (work.fraction or 1) for each in own]
         if self.orders.are_given and self._is_checked:
             return self.orders.of_first(of, own)
@@ -434,12 +439,13 @@ class Split:
         if attempt.own_samples != attempt.samples:
             self._name_partial([*self.options.partial, *(() if has_whole_loss else self.options.of_loss)])
         self._worker.quota = attempt.own_samples / attempt.samples
+        self._worker.late.tokens = attempt.tokens
         self._random.use_scripts()
+        if not self._shares_gradients:
+            self.dealer.agreed.debts.unmerged += attempt.dealt
         step(closing.is_empty if closing else is_empty or not (attempt.own_samples or self._shares_gradients))
         self._attempt = None
         self.dealer.calls = attempt.calls
-        if not self._shares_gradients:
-            self.dealer.agreed.debts.unmerged += attempt.dealt
         if (self.is_alone or self.only_follows) and self._shares_gradients and self._loop.transport:
             self._loop.transport.has_synchronized = True
         self._savings.count(attempt, self.deal)

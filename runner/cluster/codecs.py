@@ -29,6 +29,7 @@ NAMES = {
     "RandomK": "random_k",
     "PowerSGD": "power_sgd",
     "Sparse2Bit": "sparse_2bit",
+    "Rotated": "rotated",
 }
 GPU_PASSES = {
     "bfloat16": (2, 2),
@@ -39,6 +40,7 @@ GPU_PASSES = {
     "random_k": (2, 2),
     "power_sgd": (5, 2),
     "sparse_2bit": (5, 2),
+    "rotated": (19, 10),
 }
 """An assumption: how often a GPU reads or writes the float32 vector to encode it, and to decode it."""
 FEEDBACK_PASSES = 6  # adding the old error and storing the new one each read two vectors and write one

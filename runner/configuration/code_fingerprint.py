@@ -22,7 +22,7 @@ OURS = {
     "algorithms": "adpsgd allreduce async_local_sgd blocks bmuf choco compression decoupled_momentum diloco downpour "
     "dpsgd eager_diloco easgd error_reset fragments gossip gossip_pga gradient_tracking grouping_sgd hier_avg "
     "local_sgd lsgd noloco pace qsr quasi_global sasgd sgp slowmo sparseloco sparta stepwise streaming_diloco switch "
-    "topologies topology worker hashing round_work split_local_sgd d2 relaysgd",
+    "topologies topology worker hashing round_work split_local_sgd d2 relaysgd step_ahead",
     "models": "cifar layers resnet small transformer",
     "core": "*",
     "runner": "*",

@@ -10,7 +10,7 @@ from torch import Tensor
 from distsgd.algorithms.worker import Vector
 from distsgd.core.member import Member
 from distsgd.core.serialization import instances_in
-from distsgd.core.survival import check_survives, gossips, shares_optimizer
+from distsgd.core.survival import check_survives, gossips, sends_early, shares_optimizer
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.caveats import FASTEST_TCP
 from distsgd.runner.configuration.compressing import make_compression
@@ -27,7 +27,7 @@ def job_of(asked: Asked, step_s_at: Callable[[float | None], float] | None = Non
     config, interval, step_s_at = asked.config, asked.steps_between or 1, step_s_at or asked.step_s
     algorithm, compression = asked.algorithm, make_compression(config, asked.algorithm)
     step_s, nbytes = step_s_at(None), config.cost["message_bytes"]
-    fragments, overlaps = getattr(algorithm, "fragments", 1), "early changes" in getattr(algorithm, "sends", ())
+    fragments, overlaps = getattr(algorithm, "fragments", 1), sends_early(algorithm)
     vectors = state_vectors(asked) + overlaps / fragments  # with the value of a pending mean
     private = OPTIMIZER_VECTORS + bool(compression and compression.feedback)
     saved = (vectors + private) * nbytes * config.gpus_per_node  # each process writes its own copy

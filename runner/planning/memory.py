@@ -19,7 +19,7 @@ from distsgd.algorithms.compression.encoding import Compression, Encoding
 from distsgd.algorithms.compression.sparsification import RandomK
 from distsgd.algorithms.decoupled_momentum import DeMo
 from distsgd.core.layers import Layer
-from distsgd.core.survival import methods_in, reuses_memory
+from distsgd.core.survival import methods_in, reuses_memory, sends_early, steps_ahead
 from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.graphs import make_graph
@@ -200,7 +200,7 @@ def _feedback(asked: Asked, compression: Compression | None) -> float:
     if compression is None or not compression.feedback or getattr(asked.algorithm, "sends", ()) == {"differences"}:
         return 0.0
     averages_a_slice = isinstance(compression, Encoding) and not isinstance(compression, RandomK)
-    averages_a_slice &= not compression.sends_to_all
+    averages_a_slice &= not (compression.sends_to_all or sends_early(asked.algorithm))
     return 1 + averages_a_slice / asked.config.workers
 
 
@@ -212,8 +212,8 @@ def _in_flight(asked: Asked, compression: Compression | None, message: float) ->
         return message * ((1 + overlap) * neighbours + overlap)  # a sent message is kept until it has arrived
     if isinstance(algorithm, DeMo):
         return message * workers
-    if "early changes" in getattr(algorithm, "sends", ()):
-        pending = 1 + overlap * fragments // (asked.steps_between or 1)
+    if sends_early(algorithm):
+        pending = 1 + steps_ahead(algorithm) + overlap * fragments // (asked.steps_between or 1)
         return pending / fragments * (workers * getattr(compression, "share", 1) if compression else 1)
     return 0.0
 

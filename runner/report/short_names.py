@@ -37,6 +37,7 @@ NAMES = {  # any other method keeps the name of its option
     "slowmo_sgp": "SlowMo-SGP",
     "sparseloco": "SparseLoCo",
     "split_local_sgd": "Split Local SGD",
+    "step_ahead": "Step ahead",
     "sparta": "SPARTA",
     "streaming_diloco": "Streaming DiLoCo",
     "sync_sgd": "Sync SGD",

@@ -19,7 +19,7 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.pace import SPEEDS
-from distsgd.algorithms.worker import Algorithm, Group, Handle, Vector, Worker
+from distsgd.algorithms.worker import Algorithm, Group, Handle, LateStep, Vector, Worker
 from distsgd.core.handles import Composed, then
 from distsgd.core.member import MEMBERS, Member, changes_of
 from distsgd.core.memory import VectorMemory
@@ -68,6 +68,11 @@ class Attendance:
         return Composed(mean)
 
     average = all_reduce
+
+    def postpone(self, g: Vector) -> Handle[LateStep] | None:
+        if self._member.is_away:  # so it sends only zeros
+            self._member.error_feedback.clear()
+        return self._member.postponed(g, self.all_reduce)
 
     async def _gradient(self, x: Vector, group: Group | None) -> Vector:
         present = None if group is None else await self._vote(group, ahead=1)

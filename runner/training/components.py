@@ -13,7 +13,7 @@ from distsgd.algorithms.worker import Algorithm, Vector
 from distsgd.core.clock import TrainingClock, clock_for
 from distsgd.core.real.driver import iterates
 from distsgd.core.real.mesh import Mesh, SharedBatchQueue
-from distsgd.core.survival import methods_in, steps_in_place
+from distsgd.core.survival import methods_in, steps_ahead, steps_in_place
 from distsgd.runner.cluster import make
 from distsgd.runner.config import iterations
 from distsgd.runner.configuration.compressing import make_compression
@@ -51,10 +51,10 @@ def _step_in_place(worker: ProcessWorker, algorithm: Algorithm, by_layer: bool) 
     """Choose how the worker steps without copies. A small model is faster with flat vectors, unless `by_layer`."""
     optimizer, problem = worker.optimizer, worker.problem
     reads_gradients = worker.compression is not None and "gradients" in getattr(algorithm, "sends", ())
-    if by_layer and not reads_gradients:
+    if by_layer and not (reads_gradients or steps_ahead(algorithm)):
         worker.in_place = InPlaceSteps.of(optimizer, problem)
     optimizer.overwrites_x = is_large(problem.dimension)
-    worker.steps_in_pieces = optimizer.overwrites_x and optimizer.is_fused
+    worker.steps_in_pieces = optimizer.overwrites_x and optimizer.is_fused and not steps_ahead(algorithm)
 
 
 @dataclass

@@ -1,12 +1,13 @@
-"""Races `distsgd start` against the faster machine alone, `--batch grow` and DDP, with an unchanged TRL script.
+"""Races `distsgd start` against the fastest machine alone and against DDP, with an unchanged TRL script.
 
     PYTHONPATH=scripts python -m sooner WORK --output results/sooner
 
-It needs root, iproute2, Debian's dict-gcide, TRL, and pythia-14m from Hugging Face. WORK keeps the logs, and the same
+It needs root, iproute2, Debian's dict-gcide, TRL, and distilgpt2 from Hugging Face. WORK keeps the logs, and the same
 command continues with the runs that are missing there.
 
 The link is scaled so that a transfer takes as many steps as with 42M trained parameters and 10.5 s per step.
-The time counts from the first step to the saved model. Both machines are there from the start.
+One row has a full fine-tuning's 764M and 4.1 s instead. DDP divides the script's batch, as `start` does.
+The time counts from the first step to the saved model. All machines are there from the start.
 """
 
 import argparse
@@ -21,25 +22,27 @@ from pathlib import Path
 
 from benchmark_join import apart
 
-from sooner.runs import ALONE, BY_HAND, LINKS, Run, measure, prepare
+from sooner.runs import ALONE, LINKS, Run, measure, prepare
 
 SHORTER = 0.25, 0.5, 0.75  # runs alone, which tell what a loss is worth
 
 
 def runs(steps: int, step_s: float) -> Iterator[Run]:
-    """The script runs alone before and after the races of `start`."""
     fastest, middle, slowest = LINKS
     yield from (Run("alone", round(steps * part), 0) for part in SHORTER)
     yield from (Run(way, steps, 0) for way in [*ALONE][1:])
     yield Run("alone", steps, step_s, fastest)
-    yield from (Run("start", steps, step_s, link, slower) for slower in (1, 3, 30) for link in LINKS)
-    yield from (Run(way, steps, step_s, middle if way == "period 2" else fastest) for way in BY_HAND)
-    yield Run("alone", steps, step_s, slowest)
-    yield from (Run("grow", steps, step_s, link) for link in LINKS)
+    yield from (Run("start", steps, step_s, link, slower) for slower in (1, 3) for link in LINKS)
+    yield from (Run("start", steps, step_s, link, machines=4) for link in (fastest, middle))
+    yield Run("start", steps, step_s, fastest, job="full")
+    yield Run("local steps", steps, step_s, middle)
+    yield Run("allreduce", steps, step_s, fastest)
+    yield Run("grow", steps, step_s, middle)
     yield Run("ddp", steps, step_s, fastest)
-    yield from (Run("ddp", steps, step_s, link, timed_steps=4) for link in (middle, slowest))
-    for way in ("grow", "ddp"):
-        yield from (Run(way, steps, step_s, fastest, slower, timed) for slower, timed in ((3, 4), (30, 1)))
+    yield from (Run("ddp", steps, step_s, link, timed_steps=6) for link in (middle, slowest))
+    yield from (Run("ddp", steps, step_s, link, 3, 6) for link in LINKS)
+    yield from (Run("ddp", steps, step_s, link, 1, 6, machines=4) for link in (fastest, middle))
+    yield Run("ddp", steps, step_s, fastest, 1, 4, job="full")
 
 
 def main() -> None:

@@ -15,22 +15,21 @@ from networks.internet import Machine
 
 from distsgd.runner.emulation.cabling import address
 
-MODEL = "EleutherAI/pythia-14m"
+MODEL = "distilbert/distilgpt2"
+LAYERS = 2  # of its six, so that two cores can stand for four machines
 TRAINED = 196_608  # parameters, in its LoRA adapters
-REAL_TRAINED = 42e6  # in the median public log
-REAL_STEP_S = 10.5
+JOBS = {"LoRA": (42e6, 10.5), "full": (764e6, 4.1)}  # medians of public logs: trained parameters, and seconds per step
 SAMPLES = 8  # in a step
 TOKENS = 16  # in a sample
 TRAINING = 4096  # samples
 HELD_OUT = 512
 LINKS = {"1 Gbit/s": (1e9, 0.001), "100 Mbit/s, 60 ms": (100e6, 0.06), "20 Mbit/s, 60 ms": (20e6, 0.06)}
 BY_HAND = {  # flags for `start`, in place of "auto"
-    "period 2": "--method split_local_sgd --set period=2 --set overlap=1 --set compression=int8",
-    "period 8": "--method split_local_sgd --set compression=int8",
+    "local steps": "--method split_local_sgd --set compression=int8",
     "allreduce": "--method allreduce",
 }
 RATE = 5e-4
-ALONE = {"alone": RATE} | {f"alone again {each}": RATE + each * 1e-7 for each in (1, 2, 3)}  # the loss is chaotic
+ALONE = {"alone": RATE, "alone again": RATE + 1e-7}  # this shows whether the loss depends on rounding
 SCRIPT = Path(__file__).with_name("train.py")
 DISTSGD = "-m", "distsgd.cli"
 
@@ -44,6 +43,8 @@ class Run(NamedTuple):
     link: str = "1 Gbit/s"
     slower: int = 1
     timed_steps: int = 0
+    machines: int = 2
+    job: str = "LoRA"  # to which the link is scaled
 
 
 def prepare(folder: Path) -> None:
@@ -57,9 +58,10 @@ def prepare(folder: Path) -> None:
     used, numbers = torch.tensor([0, 1, *ids[: (TRAINING + HELD_OUT) * TOKENS]]).unique(return_inverse=True)
     samples = numbers[2:].view(-1, TOKENS).tolist()
     random.Random(0).shuffle(samples)
-    model: Any = AutoModelForCausalLM.from_pretrained(MODEL, dtype="float32")
-    for layer in (model.get_input_embeddings(), model.get_output_embeddings()):
-        layer.weight.data = layer.weight.data[used]
+    settings = {"n_layer": LAYERS, "resid_pdrop": 0.0, "embd_pdrop": 0.0, "attn_pdrop": 0.0}
+    model: Any = AutoModelForCausalLM.from_pretrained(MODEL, dtype="float32", **settings)
+    table = model.get_input_embeddings().weight  # the output layer has the same
+    table.data = table.data[used]
     model.config.vocab_size = len(used)
     model.save_pretrained(folder / "model")
     tokenizer.save_pretrained(folder / "model")
@@ -70,16 +72,18 @@ def prepare(folder: Path) -> None:
 def measure(run: Run, inputs: Path, folder: Path) -> dict[str, Any]:
     """Return the seconds from the first step to the first machine's saved model, and its held-out loss."""
     bits_per_s, round_trip_s = LINKS[run.link]
-    faster = REAL_STEP_S / (run.step_s or REAL_STEP_S)
-    link = bits_per_s / 8 * TRAINED / REAL_TRAINED * faster, round_trip_s / faster
+    real_trained, real_step_s = JOBS[run.job]
+    faster = real_step_s / (run.step_s or real_step_s)
+    link = bits_per_s / 8 * TRAINED / real_trained * faster, round_trip_s / faster
     once = folder / "host-0/times" if run.way == "ddp" else None  # it first sends the frozen model, which is not timed
-    with far_apart(1 if run.way in ALONE else 2, *link, once) as networks, ExitStack() as stack:
+    with far_apart(1 if run.way in ALONE else run.machines, *link, once) as networks, ExitStack() as stack:
         machines = [Machine(folder / f"host-{host}", each, address(host)) for host, each in enumerate(networks)]
         first = machines[0]
         for rank, each in enumerate(machines):
             stack.callback(each.kill)
             sample_s = run.step_s / SAMPLES * run.slower**rank
-            start(each, *_launcher(run.way, rank), SCRIPT, inputs, sample_s, run.steps, ALONE.get(run.way, RATE))
+            batches = 4 // run.machines if run.way == "ddp" else 4
+            start(each, *_launcher(run, rank), SCRIPT, inputs, sample_s, run.steps, ALONE.get(run.way, RATE), batches)
             until(lambda: run.way in (*ALONE, "ddp") or "this is machine" in first.output, machines)
         if run.timed_steps:
             until(lambda: run.timed_steps in _times(first), machines)
@@ -87,32 +91,24 @@ def measure(run: Run, inputs: Path, folder: Path) -> dict[str, Any]:
             until(lambda: all(each.exit_code == 0 for each in machines), machines)
     times = _times(first)
     found = {"chosen": "; then ".join(re.findall(r"It chose (.*?)(?:, which|\. Expect)", first.output))}
+    found["chosen"] += "; unstable" * ("UNSTABLE" in first.output)
     found["chosen"] += "; the second machine gets no work" * ("NO WORK" in machines[-1].output)
     if run.timed_steps:
         half = run.timed_steps // 2
-        return found | {"seconds": (times[run.timed_steps] - times[half]) / (run.timed_steps - half) * run.steps / 2}
+        return found | {"seconds": (times[run.timed_steps] - times[half]) / (run.timed_steps - half) * run.steps}
     end = json.loads((first.disk / "end.json").read_text())
     return found | {"seconds": end["saved_at"] - times[0], "loss": end["loss"]}
 
 
-def _launcher(way: str, rank: int) -> list[object]:
-    if way in ALONE:
+def _launcher(run: Run, rank: int) -> list[object]:
+    if run.way in ALONE:
         return []
-    if way == "ddp":
-        return ["-m", "torch.distributed.run", "--nnodes=2", f"--node-rank={rank}", f"--master-addr={address(0)}"]
-    name = "start" if way != "grow" and rank == 0 else "join"
-    return [
-        *DISTSGD,
-        name,
-        PLACE,
-        "--machines",
-        2,
-        "--restarts",
-        0,
-        *BY_HAND.get(way, "").split(),
-        "--",
-        sys.executable,
-    ]
+    if run.way == "ddp":
+        group = f"--nnodes={run.machines}", f"--node-rank={rank}", f"--master-addr={address(0)}"
+        return ["-m", "torch.distributed.run", *group]
+    name = "start" if run.way != "grow" and rank == 0 else "join"
+    flags = "--machines", run.machines, "--restarts", 0, *BY_HAND.get(run.way, "").split()
+    return [*DISTSGD, name, PLACE, *flags, "--", sys.executable]
 
 
 def _times(machine: Machine) -> dict[int, float]:

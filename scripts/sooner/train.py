@@ -1,6 +1,7 @@
-"""Fine-tunes with TRL and LoRA, and knows nothing of distsgd: `train.py FOLDER SECONDS STEPS RATE`.
+"""Fine-tunes with TRL and LoRA, and knows nothing of distsgd: `train.py FOLDER SECONDS STEPS RATE BATCHES`.
 
 FOLDER has the model and the data. A sleep fills the computing time up to SECONDS for each sample.
+A step has so many BATCHES of two samples in each process.
 The file `times` gets the start of the first step and the end of each. `end.json` tells when the model was saved.
 """
 
@@ -46,7 +47,7 @@ def main() -> None:
         "out",
         num_train_epochs=1,
         per_device_train_batch_size=2,
-        gradient_accumulation_steps=4,
+        gradient_accumulation_steps=int(sys.argv[5]),
         learning_rate=float(sys.argv[4]),
         warmup_steps=5,
         save_steps=100,
@@ -62,7 +63,7 @@ def main() -> None:
         settings,
         train_dataset=Dataset.from_dict({"input_ids": samples}),
         processing_class=AutoTokenizer.from_pretrained(folder / "model"),
-        peft_config=LoraConfig(r=16, lora_alpha=32, target_modules="all-linear"),
+        peft_config=LoraConfig(r=8, lora_alpha=16, target_modules="all-linear", fan_in_fan_out=True),
         callbacks=[Times()],
     )
     trainer.train()

@@ -1,1 +1,1 @@
-"""The study of what local steps on a split batch are worth."""
+"""The study of what local steps and `step_ahead` are worth on a split batch."""

@@ -8,6 +8,7 @@ from suite.data import HELD_OUT, Batch
 from torch import nn
 
 from distsgd import DistributedOptimizer
+from distsgd.split_batch.lockstep.swings import Swings, sketch_of
 from worth.tasks import Task, loss_of
 
 STEPS = 320
@@ -22,6 +23,8 @@ class Way(NamedTuple):
     overlap: int = 0
     compression: str = "int8"
     whole_steps: bool = False
+    bits: int = 0  # of step_ahead
+    may_leave: bool = False  # step_ahead for local steps, by the rules of "auto"
 
     def samples(self, rank: int, step: int, batch: int) -> slice:
         """Return a machine's part of a step."""
@@ -33,6 +36,26 @@ class Way(NamedTuple):
         return slice(batch * first // total, batch * last // total)
 
 
+class Guard:
+    """The notes from which "auto" sees that step_ahead is unstable."""
+
+    def __init__(self) -> None:
+        self.swings = Swings()
+
+    def write(self, gradient: Any) -> list[float]:
+        return sketch_of(gradient)
+
+    def read(self, step: int, notes: dict[int, list[float]]) -> None:
+        self.swings.note(notes)
+
+
+def wrapped(inner: Any, model: nn.Module, way: Way) -> Any:
+    if way.bits and not (way.may_leave and inner.defaults.get("momentum")):
+        return DistributedOptimizer(inner, model, "step_ahead", compression={"name": "rotated", "bits": way.bits})
+    settings: dict[str, Any] = {"period": way.period} | ({"overlap": way.overlap} if way.overlap else {})
+    return DistributedOptimizer(inner, model, way.method, compression=way.compression, **settings)
+
+
 def schedule(step: int, steps: int) -> float:
     return min(1, (step + 1) / (0.05 * steps)) * (1 - step / steps)
 
@@ -42,13 +65,18 @@ def train(task: Task, lr: float, seed: int, way: Way | None = None, steps: int =
     torch.manual_seed(seed)
     model = task.model()
     trained = [each for each in model.parameters() if each.requires_grad]
-    optimizer: Any = task.optimizers(model, lr)[0]
-    if way:
-        settings: dict[str, Any] = {"period": way.period} | ({"overlap": way.overlap} if way.overlap else {})
-        optimizer = DistributedOptimizer(optimizer, model, way.method, compression=way.compression, **settings)
+    inner = task.optimizers(model, lr)[0]
+    optimizer: Any = wrapped(inner, model, way) if way else inner
+    guard = Guard()
+    if way and way.may_leave:
+        optimizer._participant._stepper.worker.late.notes = guard
     torch.manual_seed(1000 + seed)
     inputs, targets = (each.split(task.batch) for each in task.draw(Batch(task.batch * steps)))
     for step in range(steps):
+        if way and guard.swings.were_too_large:
+            guard = Guard()
+            optimizer.finish()
+            optimizer = wrapped(inner, model, way._replace(bits=0))
         own = way.samples(optimizer.rank, step, task.batch) if way else slice(0, task.batch)
         if quota := (own.stop - own.start) / task.batch:
             loss_of(model, inputs[step][own], targets[step][own]).backward()

@@ -157,6 +157,33 @@ def test_local_steps_make_up_the_samples_of_a_killed_machine(machines, adapter):
     assert "ENDS WITHOUT" not in first.output
 
 
+@pytest.mark.parametrize("adapter", [*FRAMEWORKS, "own_loop"])
+def test_step_ahead_comes_close_to_the_script(machines, adapter):
+    """The provisional weights cause an error of second order, and at this rate the weights move by about 0.002."""
+    words = command(adapter, epochs=3, method="step_ahead", own_model=True, rate=0.003, accumulation=4, shortest=10)
+    expected = alone(machines, words)["weights"]
+    flags = *SPLIT, "--machines", "2", "--method", "step_ahead", "--set=quotas=[3,1]", "--set=compression=none"
+    pair = [machines.join(words, *flags) for _ in range(2)]
+    weights = assert_one_model(machines, *pair)
+    assert "one step ahead" in pair[0].output
+    torch.testing.assert_close(weights, expected, rtol=0, atol=5e-6)
+
+
+@pytest.mark.parametrize("adapter", ["trainer", "own_loop"])
+def test_step_ahead_makes_up_the_samples_of_a_killed_machine(machines, adapter):
+    words = command(adapter, epochs=10, method="step_ahead", own_model=True)
+    flags = *SPLIT, "--machines", "2", "--method", "step_ahead", "--set=quotas=[1,1]"
+    with machines.slowly():
+        first, second = (machines.join(words, *flags) for _ in range(2))
+        machines.until_batches(second, 30)
+        second.signal_command()
+        (machines.folder / "pause").touch()
+        machines.until_said(second, "has joined")
+    assert_one_model(machines, first, second)
+    assert len(first.samples) + len(second.samples) >= 10 * 77
+    assert "ENDS WITHOUT" not in first.output
+
+
 def test_a_machine_without_work_obeys_stop_and_gets_the_final_model(machines):
     words = command("accelerate", epochs=10)
     expected = alone(machines, words)

@@ -100,6 +100,7 @@ GO_ON = {
     **dict.fromkeys(("streaming_diloco", "eager_diloco"), ("algorithm.period=4",)),
     "sparseloco": ("algorithm.period=4",),
     "split_local_sgd": ("algorithm.period=4",),
+    "step_ahead": (),
     "hier_avg": ("algorithm.K1=2", "algorithm.K2=4"),
     "sasgd": ("algorithm.T=4",),
     "hier_sasgd": ("algorithm.T_local=2", "algorithm.T=4"),

@@ -13,6 +13,7 @@ from torch.nn.functional import cross_entropy
 from torch.nn.utils import parameters_to_vector
 
 from distsgd import DistributedOptimizer
+from distsgd.core.survival import steps_ahead
 from distsgd.core.conf.build import build, locate
 from distsgd.core.conf.yaml_files import read_yaml
 from distsgd.runner.config import conf_dir
@@ -22,6 +23,7 @@ from distsgd.runner.training.components import assemble
 pytestmark = pytest.mark.multiproc
 FILES = {option: read_yaml(conf_dir() / f"algorithm/{option}.yaml")[0] for option in OPTIONS}
 SYNCHRONOUS = [name for name in OPTIONS if getattr(locate(FILES[name]["_target_"], "algorithm"), "synchronous", True)]
+HEADER_BYTES = 6 * 8  # that a loop sends with each gradient of step_ahead
 STEPS, RESUMED_AFTER = 27, (5, 8, 13)  # at a switch, at the end of a block, and inside one
 
 
@@ -96,7 +98,8 @@ def compare(config, options):
         assert torch.equal(points, expected), (resumed_after, (points - expected).abs().amax(1))
         # Two numbers have only one sum. The mean of more depends on the order.
         torch.testing.assert_close(final, mean / config.ranks, rtol=0, atol=0 if config.ranks == 2 else 1e-6)
-        assert sent == parts.worker.split.bytes_sent or config.gpus_per_worker > 1
+        headers = steps_ahead(parts.algorithm) * HEADER_BYTES * STEPS * (config.ranks - 1)
+        assert sent == parts.worker.split.bytes_sent + headers or config.gpus_per_worker > 1
 
 
 def check(option, nodes, *overrides, **options):

@@ -55,6 +55,7 @@ def peak_of(folder, settings):
         ({"method": "allreduce"}, 5.3),
         ({"method": "allreduce", "compression": "int8"}, 5.8),
         ({"method": "split_local_sgd", "compression": "int8", "period": 3}, 7.5),
+        ({"method": "step_ahead"}, 7.0),
     ],
 )
 def test_the_peak(settings, most, tmp_path):

@@ -151,11 +151,11 @@ class Run:
             participant.close()
 
 
-def with_faults(seed, method, may_be_led=True, **changes):
+def with_faults(seed, method, may_be_led=True, kind=Run, **changes):
     scenario = replace(Scenario.of(seed), method=method, step_s=6.0, **{"values": 200, "bandwidth": 1e6} | changes)
     speeds = random.Random(seed).choices([1, 1, 2, 3], k=scenario.workers)
     way = {"shape": Shape(None, 12, 1, 1), "is_free": False} if seed % 3 == 0 else {}
-    return Run(scenario, lambda rank, _: speeds[rank], may_be_led=may_be_led, **way)
+    return kind(scenario, lambda rank, _: speeds[rank], may_be_led=may_be_led, **way)
 
 
 @pytest.mark.slow_after_first

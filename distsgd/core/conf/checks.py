@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING
 
-from distsgd.core.survival import methods_in, reuses_memory
+from distsgd.core.survival import methods_in, reuses_memory, sends_early
 from distsgd.errors import ConfigError, require
 
 if TYPE_CHECKING:
@@ -15,6 +15,7 @@ KINDS = {
     "gradients": "gradients",
     "changes": "parameter changes",
     "early changes": "parameter changes that are averaged in the background",
+    "early gradients": "gradients that are averaged in the background",
     "differences": "differences between neighbours",
 }
 
@@ -39,14 +40,14 @@ def check_compression(compression: "Compression", algorithm: object, workers: in
         )
     if not sends <= compression.suits:
         sent = " and ".join(KINDS[kind] for kind in sorted(sends))
-        others = "" if "early changes" in sends else ", top_k, random_k or sign"
+        others = " or rotated" if sends_early(algorithm) else ", rotated, top_k, random_k or sign"
         raise refusal(f"cannot compress {sent}, which {method} sends", f"use bfloat16, int8, int4{others}")
     if "early changes" in sends:
         require(not compression.feedback, "compression.feedback", True, f"{method} has no error feedback", "use false")
-    sends_to_all = "early changes" in sends or compression.sends_to_all
+    sends_to_all = sends_early(algorithm) or compression.sends_to_all
     if sends_to_all and (share := getattr(compression, "share", 0.0)) * workers >= 2:
         problem = f"saves no bytes with {workers} workers, because in {method} each sends to all others"
-        or_wait = ", or algorithm.overlap=0" if hasattr(algorithm, "overlap") else ""
+        or_wait = ", or algorithm.overlap=0" if hasattr(algorithm, "overlap") else ", or compression=none"
         raise refusal(problem, f"use fewer than {math.ceil(2 / share)} workers{or_wait}")
 
 

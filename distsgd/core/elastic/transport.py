@@ -48,6 +48,11 @@ def _forms_of(payload: Payload) -> list[Form | None]:
     return [Form(x.numel(), x.dtype, x.device) if isinstance(x, Tensor) else None for x in payload]
 
 
+def _as_type(piece: Tensor, dtype: torch.dtype) -> Tensor:
+    """Bytes are a compression's codes, which nobody changes. So they need no copy, unless they are misaligned."""
+    return piece if dtype == torch.uint8 and piece.storage_offset() % 4 == 0 else piece.clone().view(dtype)
+
+
 class Started(Request[T]):
     """An operation that runs in the background."""
 
@@ -127,14 +132,17 @@ class ElasticTransport:
         own = [x.view(torch.uint8) for x in shares]
         future = self._start(torch.cat(own if all(x.is_cpu for x in own) else to_host(own)), group.ranks, "gather")
 
+        sizes = [x.nbytes for x in shares]
+        dtypes = [x.dtype for x in shares]
+        forms = _forms_of(payload)
+
         def unpacked(row: Tensor) -> list[Tensor]:
-            pieces = zip(row.split([x.nbytes for x in shares]), shares, strict=True)
-            return [piece.clone().view(like.dtype) for piece, like in pieces]
+            return [_as_type(piece, dtype) for piece, dtype in zip(row.split(sizes), dtypes, strict=True)]
 
         def finish() -> dict[int, Payload]:
             rows = self._counted(future).rows()
             self._note(group, present := self._sharers.common(rows, group.ranks), step)
-            return self._assembled({rank: unpacked(rows[rank]) for rank in present}, _forms_of(payload))
+            return self._assembled({rank: unpacked(rows[rank]) for rank in present}, forms)
 
         return Started(lambda: self.wire.timed(finish), self._agreed(future.done))
 

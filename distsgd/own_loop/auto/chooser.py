@@ -32,6 +32,8 @@ TRIAL_PART = 12  # a training is at least so many times as long as its trial, if
 TOP_K_PART = 50  # the same for a trial with top_k, whose steps learn almost nothing
 COUNTED_EVERY = 16  # steps between two counts of the machines, if more may be added
 UNSEEN_MEMORY = 3  # model sizes that the first step will take: the gradient, and AdamW's two vectors
+OWN_STEPS = {"periodic", "ahead"}  # the kinds of choice in which a worker steps along its own gradient
+OWN_MEAN = {"compressed", "ahead"}  # and those that read the gradient
 
 
 @dataclass(frozen=True)
@@ -302,12 +304,14 @@ class Chooser:
         is_local = not any(each.communicates or each.undoes_moves for each in behaviours)
         is_untested = is_local and not all(each.is_known for each in behaviours)
         were_scaled_apart = self.has_scaler and self.progress.running.compression is not None and not self.is_led
+        has_momentum = any(group.get("momentum") for group in self.stepper.inner.groups)
         possible = {
-            "your optimizer needs the same gradient on all workers": (not is_local, {"periodic"}),
-            "your optimizer could not be tested for local steps": (is_untested, {"periodic"}),
-            "your optimizer takes several gradients per step": (self.stepper.inner.calls_closure, {"compressed"}),
-            "your loop uses DDP's join()": (wrappers.join is not None, {"periodic"}),
-            "DDP also averages another optimizer's parameters": (bool(wrappers.strays()), {"periodic", "compressed"}),
+            "your optimizer needs the same gradient on all workers": (not is_local, OWN_STEPS),
+            "your optimizer could not be tested for local steps": (is_untested, OWN_STEPS),
+            "your optimizer takes several gradients per step": (self.stepper.inner.calls_closure, OWN_MEAN),
+            "your loop uses DDP's join()": (wrappers.join is not None, OWN_STEPS),
+            "DDP also averages another optimizer's parameters": (bool(wrappers.strays()), OWN_STEPS | OWN_MEAN),
+            "step_ahead is less stable under SGD with momentum": (has_momentum, {"ahead"}),
             "the workers' GradScalers may already differ": (were_scaled_apart, {"plain"}),
         }
         votes = measuring.of_all(self.worker, [holds for holds, _ in possible.values()]).any(0).tolist()
@@ -344,6 +348,8 @@ def _refuse_sparse_gradients(model: nn.Module) -> None:
 
 
 def _kind(choice: Choice) -> str:
+    if choice.bits:
+        return "ahead"
     return "periodic" if choice.period else "compressed" if choice.compression else "plain"
 
 

@@ -9,7 +9,7 @@ from torch import nn
 from torch.optim import Optimizer
 from torch.utils._pytree import tree_map_only
 
-from distsgd.algorithms.compression.encoding import Compression
+from distsgd.algorithms.compression.encoding import Compression, Memory
 from distsgd.core.elastic import snapshot
 from distsgd.core.elastic.guard import Model
 from distsgd.core.elastic.newest import ORIGIN
@@ -83,6 +83,7 @@ class Handover:
     def state(self, is_light: bool = False) -> State:
         transport = self.stepper.reduction.transport
         assert transport is not None
+        self.stepper.settle()
         state = pack(self.stepper, transport, self.shared, is_light)
         weights = *state["weights"], self.side.changed_frozen()
         state |= {"owner": self.ownership.rank} if self.ownership else {}
@@ -134,8 +135,17 @@ def drop_gradients(stepper: Stepper) -> None:
     stepper.flat.swap_gradients([None] * len(stepper.flat.parameters))
 
 
-def adopt(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Stateful], saved: State) -> None:
-    """Continue from a state that `pack` has returned. This takes its tensors, and removes them from `saved`."""
+def adopt(
+    stepper: Stepper,
+    transport: ElasticTransport,
+    shared: Sequence[Stateful],
+    saved: State,
+    feedback: dict[str, Memory] | None = None,
+) -> None:
+    """Continue from a state that `pack` has returned. This takes its tensors, and removes them from `saved`.
+
+    The error `feedback` is this worker's own.
+    """
     _check_strays(stepper, len(saved["strays"]))
     if stepper.chooser:
         stepper.chooser.restore(saved[AUTO])
@@ -166,7 +176,7 @@ def adopt(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statef
     del states
     state = snapshot.restore(transport, stepper.method.algorithm, saved, weights.x)
     del weights
-    stepper.start(Boundary(state, None, stepper.worker.step))
+    stepper.start(Boundary(state, feedback, stepper.worker.step))
 
 
 def _check_strays(stepper: Stepper, theirs: int) -> None:

@@ -170,7 +170,7 @@ class ElasticLoop:
                     ranks = meetings.who_comes(membership)
                 elif may_be_alone and not meetings.do_all_come(membership):
                     ranks = [worker.rank]
-        is_harmless = self.meets_any and self.stepper.method.shares_gradients
+        is_harmless = self.meets_any and self.stepper.method.shares_weights
         if ranks and purpose is meetings.Purpose.AVERAGE and not is_harmless:
             does = f"has only the model of {named(ranks)} at" if self.meets_any else "saves its own state of"
             self.peer.say(f"{does} step {worker.step}, because the others train on")
@@ -393,6 +393,8 @@ class ElasticLoop:
         if is_filled and self.lifecycle.catching_up:  # catching up needs their room
             handover.drop_gradients(stepper)
         saved_with = None if stepper.was_loaded else worker.saved_with
+        keeps_feedback = stepper.method.steps_ahead and not (self.has_begun or faults.is_spoiled)
+        feedback = stepper.boundary("steps()").left_out if keeps_feedback else None
         joined = self.lifecycle.join(
             peer,
             checkpoint=lambda: 0,
@@ -434,11 +436,12 @@ class ElasticLoop:
             log.warning(text, peer.title, worker.step, state["counters"][0])
         if not (begins_together and state["counters"][0] == worker.step):  # or it keeps its own place in the data
             stepper.shares.take_over(state.get("floor", 0))
+            feedback = None
         if self.ownership and not begins_together:
             self.ownership.rank = state.get("owner", self.ownership.rank)
         stepper.reduction.reset()
         self.handover.side.load_state_dict(state.pop("side"))
-        handover.adopt(stepper, transport, self.shared, state)
+        handover.adopt(stepper, transport, self.shared, state, feedback)
         if self._leading:
             self._leading.begin_life(transport)
 

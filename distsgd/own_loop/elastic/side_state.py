@@ -79,7 +79,8 @@ class SideState:
         peers = self.stepper.worker.peers
         if self.variables is None or not isinstance(peers, PresentPeers):
             return
-        if self.stepper.reduction.is_split and self.stepper.method.keeps_workers_equal:
+        method = self.stepper.method
+        if self.stepper.reduction.is_split and (method.keeps_workers_equal or method.steps_ahead):
             return  # the owner's copies are the script's own
         found = self._search()
         own = {path: [len(each.tensors), self._has_changed(path, each)] for path, each in found.items()}

@@ -104,13 +104,15 @@ def put_back(stepper: Stepper, own: Weights) -> None:
 
 def _compared(stepper: Stepper) -> tuple[Weights, bool]:
     """Return this worker's x with the mean of everything else, and whether the others have another x."""
+    stepper.settle(stays_ahead=True)
     flat, (x, statistics, _) = stepper.flat, own_weights(stepper)
     with stepper.watch:
         stepper.worker.peers.check(WEIGHTS, "average", [x])
         stepper.worker.peers.check(BUFFERS, "average", statistics)
         stepper.report_nans()
         is_repaired = has_drifted(stepper) and not stepper.reduction.is_split  # the owner of a job keeps its weights
-        differs = (is_repaired or not stepper.method.keeps_workers_equal) and stepper.worker.size > 1
+        are_equal = stepper.method.keeps_workers_equal or stepper.method.steps_ahead
+        differs = (is_repaired or not are_equal) and stepper.worker.size > 1
         merged = dict(_merged(stepper, differing(stepper)))
     names = [name for name, _, _ in flat.buffers()]
     return Weights(x, [merged.pop(name, own) for name, own in zip(names, statistics, strict=True)], merged), differs

@@ -142,11 +142,11 @@ def has_drifted(stepper: Stepper) -> bool:
     worker, flat, method = stepper.worker, stepper.flat, stepper.method
     rows, sharded = worker.mesh.rows, is_sharded(flat.parameters[0])
     may_have_copies = worker.mesh.has_one_link or (len(rows[0]) > 1 and not sharded)  # in this worker or another
-    if not (method.shares_gradients or may_have_copies):
+    if not (method.shares_weights or may_have_copies):
         return False
-    layers = {layer.name: piece for layer, piece in zip(flat.layers, flat.cut(flat.read()), strict=True)}
+    layers = {layer.name: piece for layer, piece in zip(flat.layers, flat.cut(stepper.true_weights()), strict=True)}
     tables = worker.peers.checksums({name: (0, fingerprint(piece)) for name, piece in layers.items()})
-    if method.shares_gradients:
+    if method.shares_weights:
         groups = [*zip(*rows, strict=True)] if sharded else [tuple(tables)]
     else:
         groups = worker.mesh.rows_in(tables)
@@ -156,7 +156,7 @@ def has_drifted(stepper: Stepper) -> bool:
         if any(len({tables[rank][name] for rank in group if rank in tables}) > 1 for group in groups)
     }
     if drifted and (names := _beyond_rounding(stepper, drifted, groups)):
-        who = "the workers' models" if method.shares_gradients else "the processes of a worker"
+        who = "the workers' models" if method.shares_weights else "the processes of a worker"
         warnings.warn(
             f"{who} have drifted apart in {listed(names)}, although {method.name} should keep them equal. All ranks "
             "need the same backward passes, clipping, learning rate, edits of the weights and optimizer state, and "

@@ -88,12 +88,14 @@ class Inner:
         self._own, self._is_empty = (g := cast("Vector", self.flat.scattered_gradient()), version(g)), False
         return g
 
+    def is_own(self, g: Vector) -> bool:
+        """Return whether g stands for the parameters' present gradients."""
+        return self._own is not None and self._own[0] is g and self._own[1] == version(g)
+
     def descend(self, x: Vector, g: Vector, prepared: bool = False) -> Vector:
-        is_own = self._own is not None and self._own[0] is g and self._own[1] == version(g)
-        self._own, self.descents = None, self.descents + 1
-        self.flat.show(x)
-        if not self.in_place:
-            self.flat.end_loan()
+        is_own = self.is_own(g)
+        self._own = None
+        self.show_for_step(x)
         if not is_own:
             may_change_g = not all(group.get("fused") for group in self.groups)
             own = self.flat.swap_gradients(self.flat.as_gradients(g, copy=may_change_g))
@@ -104,6 +106,22 @@ class Inner:
         while self._missing:
             self._missing.pop().grad = None
         return self.flat.lend()
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether this step has no gradient."""
+        return self._is_empty
+
+    def show_for_step(self, x: Vector) -> None:
+        """Put x into the model, so that the optimizers may change it."""
+        self.descents += 1
+        self.flat.show(x)
+        if not self.in_place:
+            self.flat.end_loan()
+
+    def step(self) -> None:
+        """Step along the parameters' present gradients."""
+        self._step(prepared=False)
 
     def update_masters(self) -> None:
         """Pass the method's changes on to optimizers that keep master weights."""

@@ -46,7 +46,7 @@ class Behaviour:
 
 def behaviour_of(optimizer: Optimizer, worker: Collection[int], device: torch.device) -> Behaviour:
     """Try an optimizer's twin. `worker` holds the ranks of this worker."""
-    found = Behaviour(is_known=is_torchs(optimizer) or _is_bitsandbytes(optimizer))
+    found = Behaviour(is_known=is_torchs(optimizer) or is_bitsandbytes(optimizer))
     if found.is_known:
         return found
     found.takes_closure, silence = _takes_closure(optimizer), Silence(worker)
@@ -68,7 +68,7 @@ def behaviour_of(optimizer: Optimizer, worker: Collection[int], device: torch.de
     return found
 
 
-def _is_bitsandbytes(optimizer: Optimizer) -> bool:
+def is_bitsandbytes(optimizer: Optimizer) -> bool:
     """These are all ordinary. A twin would be unsafe: their kernels would read beyond a corner of their tables."""
     return type(optimizer).__module__.startswith("bitsandbytes.optim.")
 

@@ -44,7 +44,8 @@ class Drift:
     def problems(self) -> dict[int, str]:
         """Return the ranks that must leave, each with why it is refused. If that is empty, it only joins again."""
         worker = self.stepper.worker
-        found = dict.fromkeys(self._drifted if self.stepper.method.keeps_workers_equal else (), "")
+        method = self.stepper.method
+        found = dict.fromkeys(self._drifted if method.keeps_workers_equal or method.steps_ahead else (), "")
         if worker.rank in found:
             found[worker.rank] = self.own_problem()
         return found

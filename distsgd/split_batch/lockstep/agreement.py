@@ -11,6 +11,7 @@ from distsgd.split_batch.checks.checker import DRIFTED, checking_deal
 from distsgd.split_batch.checks.probes import NO_WEIGHTS
 from distsgd.split_batch.dealer import Dealer, Report
 from distsgd.split_batch.lockstep import choice
+from distsgd.split_batch.lockstep.notes import Notes
 from distsgd.split_batch.options import Cutting, Loss
 from distsgd.split_batch.polling import poll
 from distsgd.split_batch.quotas import Balance, Deal, Machine
@@ -28,13 +29,13 @@ class Lockstep:
         self.stepper = dealer.stepper
         self.blames_link = False  # for the last machine that got no work
         self.are_all_leadable = False  # at the last deal
+        self._notes = dealer.stepper.worker.late.notes = Notes(dealer)
 
     @property
     def is_due(self) -> bool:
-        dealer = self.dealer
-        return (
-            dealer.agreed.deal is None or dealer.agreed.is_guess or dealer.agreed.checks.is_running or self._has_merged
-        )
+        agreed = self.dealer.agreed
+        is_usual = self._notes.is_deal_due if self.stepper.method.steps_ahead else self._has_merged
+        return agreed.deal is None or agreed.is_guess or agreed.checks.is_running or is_usual
 
     @property
     def _has_merged(self) -> bool:
@@ -57,6 +58,13 @@ class Lockstep:
 
     def deal(self, is_repeat: bool = False) -> str | None:
         """Return why this machine gets no work. The repeat of a step keeps all machines, and the method."""
+        if was_ahead := self.stepper.method.steps_ahead:
+            self._notes.before_deal()
+        why = self._deal(is_repeat)
+        self._notes.after_deal(was_ahead)
+        return why
+
+    def _deal(self, is_repeat: bool) -> str | None:
         dealer = self.dealer
         agreed = dealer.agreed
         reports = self._without_wrong(self._reports())
@@ -118,7 +126,7 @@ class Lockstep:
         rows = poll(stepper, [*own, *(dealer.checker.drift.sample() if is_compared else NO_WEIGHTS)])
         dealer.checker.drift.note({rank: row[len(own) :] for rank, row in rows.items()})
         reports = {rank: Report(*row[: len(own)]) for rank, row in rows.items()}
-        if not (stepper.method.shares_gradients or math.isclose(own.lr, reports[min(reports)].lr, rel_tol=1e-5)):
+        if not (stepper.method.shares_weights or math.isclose(own.lr, reports[min(reports)].lr, rel_tol=1e-5)):
             dealer.announcer.name_own_rate()
         return reports
 
@@ -176,7 +184,8 @@ class Lockstep:
         newest = [rank for rank in agreed.arrivals if rank != owner.rank][-1]
         before_s = Deal.best([each for each in machines if each.rank != newest], dealer.step).seconds()
         without_s = min(quotas.alone_s([owner], dealer.step), (before_s + agreed.earlier_waiting_s) / quotas.CLEAR)
-        agreed.balance = balance = agreed.balance.after(dealer.rounds[0], spent_s / without_s)
+        steps = self.stepper.worker.step - agreed.last_deal if self.stepper.method.steps_ahead else dealer.rounds[0]
+        agreed.balance = balance = agreed.balance.after(max(1, steps), spent_s / without_s)
         usual_s = without_s * balance.cost / balance.steps
         agreed.waiting_s = max(0.0, usual_s - Deal.best(machines, dealer.step).seconds())
         if not balance.is_a_loss:
@@ -192,6 +201,6 @@ class Lockstep:
         before_s = dealer.agreed.chosen_for_s
         now_s = Deal.best(dealer.machines, dealer.step).seconds()
         if not before_s / DRIFT < now_s < before_s * DRIFT or (len(dealer.machines) == 1 and chooser.progress.link):
-            choice.choose(chooser, dealer.machines, dealer.step, are_new=not before_s)
+            choice.choose(chooser, dealer.machines, dealer.step, not before_s, dealer.agreed.swings.were_too_large)
             dealer.agreed.chosen_for_s = now_s
             dealer.chosen_for = {each.rank for each in dealer.machines}

@@ -48,7 +48,7 @@ class Net(nn.Module):
 def optimizer_of(model):
     """Unlike Adam, SGD shows a gradient that is too large or too small."""
     Path("../pause").unlink(missing_ok=True)
-    return torch.optim.SGD(model.parameters(), 0.3, momentum=0.5, weight_decay=0.01)
+    return torch.optim.SGD(model.parameters(), OPTIONS.get("rate", 0.3), momentum=0.5, weight_decay=0.01)
 
 
 class Endless(torch.utils.data.Sampler):

@@ -1,0 +1,190 @@
+"""`LateSteps`: the worker's `postpone`, `descend_late` and `descend_ahead`, with the user's optimizers."""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Protocol, cast
+
+import torch
+from torch import Tensor
+
+from distsgd.algorithms.compression.pieces import Sliced
+from distsgd.algorithms.worker import Handle, LateStep, Vector
+from distsgd.core.elastic.transport import ElasticTransport
+from distsgd.core.handles import Composed, then
+from distsgd.core.late_steps import rates_of, using_rates
+from distsgd.core.real.driver import Request
+from distsgd.core.real.worker import RealWorker
+from distsgd.core.torch_shortcuts import shares_memory
+from distsgd.own_loop.ahead.clipping import CHECKED_STEPS, Clip, Clipping
+from distsgd.own_loop.ahead.header import Header, as_bits, late_step
+from distsgd.own_loop.ahead.provisional import Provisional, only_gradients
+from distsgd.own_loop.script.fingerprints import fingerprint
+from distsgd.own_loop.script.flat_model import is_sharded, local, reshard
+from distsgd.own_loop.script.inner import Inner
+
+
+class Notes(Protocol):
+    """Numbers that travel with each gradient. `split_batch/lockstep/notes.py` explains the calls."""
+
+    def write(self, gradient: Sliced) -> list[float]: ...
+    def read(self, step: int, notes: dict[int, list[float]]) -> None: ...
+
+
+class LateSteps:
+    """All processes of a worker call each method together. They use the gradient where the script has left it.
+
+    A loop that announces its steps `waits` with each provisional step until the next one begins. So the script sees
+    only true weights between its steps.
+    """
+
+    def __init__(self, worker: RealWorker, inner: Inner) -> None:
+        self.worker = worker
+        self.inner = inner
+        self.flat = inner.flat
+        self.clipping = Clipping(inner.flat.parameters)
+        self.notes: Notes | None = None
+        self.tokens: float | None = None  # in this worker's next gradient. They weigh it better than its quota
+        self.waits = False
+        self._clip = Clip()  # of this step
+        self._due: Provisional | None = None
+        self._marks: list[int] = []  # of its gradients, in the first steps
+        self._postponed = 0
+
+    @property
+    def is_due(self) -> bool:
+        """Whether a provisional step waits for `catch_up`."""
+        return self._due is not None
+
+    def postpone(self, start: Callable[[Sliced], Handle[Vector]]) -> Handle[LateStep] | None:
+        """`start` begins the mean of a vector."""
+        worker = self.worker
+        is_empty = self.inner.is_empty
+        used = [not is_empty and each.grad is not None for each in self.flat.parameters]
+        self._clip = self.clipping.take(is_empty)
+        if len({*worker.absent, worker.rank}) == worker.size:
+            self._go_on_alone()
+            return None
+        gradient = self._gradient(used)
+        weight = 0.0 if is_empty else self.tokens or worker.quota or 1.0
+        notes = self.notes.write(gradient) if self.notes else []
+        header = Header(weight, self._clip.longest, rates_of(self.inner.groups), as_bits(used), notes)
+        mean = start(_Weighted(gradient, weight))
+        return Composed(partial(_arrival, mean, _gather(worker, header.row), header, worker.step, len(used)))
+
+    def _go_on_alone(self) -> None:
+        worker = self.worker
+        self._clip.apply(self.flat.parameters)
+        if isinstance(worker.transport, ElasticTransport):
+            worker.transport.has_synchronized = True
+        if self.notes:
+            self.notes.read(worker.step, {worker.rank: []})
+
+    def _gradient(self, used: list[bool]) -> Sliced:
+        """A worker whose gradient would ruin the others leaves here."""
+        flat = self.flat
+        worker = self.worker
+        before = [each.grad for each in flat.parameters]
+        gradient = flat.scattered_gradient() if any(used) else None
+        for parameter, earlier, is_used in zip(flat.parameters, before, used, strict=True):
+            parameter.grad = parameter.grad if is_used else earlier
+        if isinstance(worker.transport, ElasticTransport):
+            tensors = gradient.tensors if gradient is not None else []
+            weights = map(local, flat.parameters)
+            check = worker.transport.guard.check_gradient
+            worker.wire.timed(lambda: check("whole", tensors, worker.step, worker.everyone.ranks, weights))
+        return flat.home.new_zeros(()).expand(len(flat.home)) if gradient is None else gradient
+
+    def descend_late(self, x: Vector, step: LateStep) -> Vector:
+        flat = self.flat
+        self._due = None
+        if self.notes:
+            self.notes.read(step.terms["step"], step.terms["notes"])
+        self.inner.show_for_step(x)
+        if step.g is not None:
+            g = step.g.to(flat.device)
+            step.g = None  # its handle may live on
+            gradients: list[Tensor | None] = [*flat.as_gradients(g, copy=shares_memory(g))]
+            for place in step.terms["unused"]:
+                gradients[place] = None
+            own = dict(zip(flat.parameters, gradients, strict=True))
+            with only_gradients(self.inner, own), using_rates(self.inner.groups, step.rates):
+                Clip(step.terms["longest"]).apply(flat.parameters)
+                self.inner.step()
+        return flat.lend()
+
+    def descend_ahead(self, x: Vector) -> Vector:
+        inner = self.inner
+        inner.show_for_step(x)
+        if not inner.is_empty:
+            self._step_private_parameters()
+            self._due = Provisional([each.grad for each in self.flat.parameters], rates_of(inner.groups), self._clip)
+            self._postponed += 1
+            self._marks = self._marks_of(self._due.gradients)
+        if not self.waits:
+            self.catch_up()
+        return self.flat.lend()
+
+    def catch_up(self) -> None:
+        """Take the provisional step, if one is due."""
+        if (due := self._due) is None:
+            return
+        self._due = None
+        if self._marks_of(due.gradients) != self._marks:  # the script clears its gradients in place
+            self.waits = False
+            return
+        if is_sharded(self.flat.parameters[0]):
+            reshard(self.flat.model)
+        due.take(self.inner)
+
+    def drop(self) -> None:
+        """Forget a provisional step that is due."""
+        self._due = None
+
+    def _marks_of(self, gradients: Sequence[Tensor | None]) -> list[int]:
+        """Reading them waits for a GPU, so only the first steps have any."""
+        is_checked = self.waits and self._postponed <= CHECKED_STEPS
+        return [fingerprint(local(each)) for each in gradients if is_checked and each is not None]
+
+    def _step_private_parameters(self) -> None:
+        """Those that each worker keeps to itself take their step at once."""
+        common = {*self.flat.parameters}
+        given = (each for group in self.inner.groups for each in group["params"])
+        if private := {each: each.grad for each in given if each.grad is not None and each not in common}:
+            with only_gradients(self.inner, cast("dict[Tensor, Tensor | None]", private)):
+                self.inner.step()
+
+
+class _Weighted:
+    """A gradient times a number, to be read in pieces."""
+
+    def __init__(self, gradient: Sliced, weight: float) -> None:
+        self.gradient = gradient
+        self.weight = weight
+        self.device = gradient.device
+        self.dtype = torch.float32 if gradient.dtype == torch.float16 else gradient.dtype
+
+    def __len__(self) -> int:
+        return len(self.gradient)
+
+    def __getitem__(self, place: slice) -> Tensor:
+        return self.gradient[place].to(self.dtype) * self.weight
+
+    def __setitem__(self, place: slice, values: Tensor) -> None:
+        raise NotImplementedError
+
+
+async def _arrival(mean: Handle[Vector], rows: Handle[Any], own: Header, step: int, parameters: int) -> LateStep:
+    g = await mean
+    return late_step(g, {rank: own.with_row(row) for rank, row in (await rows).items()}, step, parameters)
+
+
+def _gather(worker: RealWorker, row: list[float]) -> Handle[Any]:
+    """Start sending numbers to all workers. They never go through a GPU."""
+    if not isinstance(transport := worker.transport, ElasticTransport):
+        return worker.gather(tuple(row), worker.everyone)
+    started = transport.start_sum(torch.tensor(row, dtype=torch.float64, device="cpu"), "gather")
+
+    def of_common(rows: dict[int, Tensor]) -> dict[int, list[float]]:
+        return {rank: rows[rank].tolist() for rank in transport.local.common(rows, worker.everyone.ranks)}
+
+    return then(Request(lambda: worker.wire.timed(started.wait)), lambda result: of_common(result.rows()))

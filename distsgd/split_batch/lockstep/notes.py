@@ -1,0 +1,74 @@
+"""Tells machines that step ahead when to deal again. A poll would wait for the gradient that is under way.
+
+So each gradient carries a note. All machines have those of one step when the next has ended, and then act alike.
+"""
+
+from statistics import fmean
+
+from distsgd.algorithms.compression.pieces import Sliced
+from distsgd.own_loop.ranks.together import say
+from distsgd.split_batch import messages
+from distsgd.split_batch.dealer import Dealer
+from distsgd.split_batch.lockstep.swings import sketch_of
+
+FEWEST_STEPS = 8  # between two deals of the same members, and
+MOST_STEPS = 256
+GROWTH = 3  # of the steps between two deals, while nothing changes
+CHANGE = 1.15  # of a machine's speed, or of its steps' time, for which it asks for a deal
+
+
+class Notes:
+    """One machine's side of that."""
+
+    def __init__(self, dealer: Dealer) -> None:
+        self.dealer = dealer
+        self._worker = dealer.stepper.worker
+        self._sample_s = 0.0  # at the last deal
+
+    @property
+    def is_deal_due(self) -> bool:
+        agreed = self.dealer.agreed
+        return len(agreed.arrivals) == 1 or self._worker.step >= agreed.next_deal
+
+    def before_deal(self) -> None:
+        """Take the last step for good. Samples that have not arrived by then are lost."""
+        self.dealer.stepper.settle()
+        self.dealer.agreed.debts.settle((), self._worker.step)
+
+    def after_deal(self, was_ahead: bool) -> None:
+        dealer = self.dealer
+        agreed = dealer.agreed
+        step = self._worker.step
+        is_calm = was_ahead and dealer.met_at != step and not agreed.balance.strikes
+        agreed.next_deal = step + min(max(is_calm * GROWTH * (step - agreed.last_deal), FEWEST_STEPS), MOST_STEPS)
+        agreed.last_deal = step
+        self._sample_s = dealer.speed.cut_s
+
+    def write(self, gradient: Sliced) -> list[float]:
+        """Return this machine's note."""
+        transport = self.dealer.stepper.reduction.transport
+        assert transport is not None
+        is_new = self.dealer.life != transport.membership.name
+        return transport.local.of_first([float(is_new or self._has_changed()), *sketch_of(gradient)])
+
+    def _has_changed(self) -> bool:
+        dealer = self.dealer
+        spent_s = dealer.spent_s
+        if len(spent_s) < FEWEST_STEPS or dealer.settings.quotas:
+            return False
+        sample_s = dealer.speed.cut_s
+        has_other_speed = not self._sample_s / CHANGE <= sample_s <= self._sample_s * CHANGE
+        return has_other_speed or fmean(spent_s[-FEWEST_STEPS:]) > CHANGE**2 * fmean(spent_s[:FEWEST_STEPS])
+
+    def read(self, step: int, notes: dict[int, list[float]]) -> None:
+        """Take the notes of the machines whose gradients of this step have arrived."""
+        agreed = self.dealer.agreed
+        agreed.debts.note_arrival(step - 1, notes)
+        was_stable = not agreed.swings.were_too_large
+        agreed.swings.note({rank: each[1:] for rank, each in notes.items()})
+        is_unstable = was_stable and agreed.swings.were_too_large
+        if is_unstable:
+            say(self.dealer.stepper, messages.UNSTABLE + messages.NAME_ANOTHER * (self.dealer.chooser is None))
+            agreed.chosen_for_s = 0.0
+        if is_unstable or {*notes} != {*agreed.arrivals} or any(each[:1] == [1] for each in notes.values()):
+            agreed.next_deal = min(agreed.next_deal, step + 1)

@@ -1,0 +1,30 @@
+"""What each inexact way is worth: the part of the script's steps with which one machine reaches the same loss."""
+
+import csv
+import math
+from functools import cache
+from pathlib import Path
+
+from distsgd.core.choosing import Choice
+
+MEASURED = Path(__file__).with_name("worths.csv")  # `python -m worth held-out` writes it
+USUAL_PERIOD = 8
+OF_PERIOD = {2: 1.01, 4: 1.005, 8: 1.0, 16: 0.955, 32: 0.89, 64: 0.8}  # guessed factors for local steps, and one
+OF_OVERLAP = 0.985  # for each step of their overlap
+OF_INT8 = 0.99  # a mean gradient
+
+
+def worth_of(choice: Choice, machines: int) -> float:
+    """It is measured for two and four machines. Each further doubling is taken to cost as much as that one."""
+    if not (choice.period or choice.bits):
+        return OF_INT8 if choice.compression else 1.0
+    two, four = (min(OF_INT8, _measured()[choice.method, choice.bits or 8, each]) for each in (2, 4))
+    worth = two * math.pow(min(1.0, four / two), math.log2(machines) - 1)
+    return worth * OF_PERIOD[choice.period or USUAL_PERIOD] * OF_OVERLAP ** (choice.overlap or 0)
+
+
+@cache
+def _measured() -> dict[tuple[str, int, int], float]:
+    """Return the worths by method, bits and machines."""
+    rows = csv.DictReader(MEASURED.read_text().splitlines())
+    return {(row["method"], int(row["bits"]), int(row["machines"])): float(row["worth"]) for row in rows}
