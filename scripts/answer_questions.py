@@ -1,4 +1,4 @@
-"""Print the verdicts of the studies `questions/*`, as the table in docs/disagreements.md. This trains nothing.
+"""Print the verdicts of the studies `questions/*`, as in results/methods/questions.md. This trains nothing.
 
 Each row compares the final held-out loss of two methods, seed by seed. The verdict is "undecided" if the 95 % t
 interval of the differences includes 0. Runs that are not in results/runs are taken from results/showcase.

@@ -22,7 +22,7 @@ from suite.kept import Kept
 from suite.ways import BESIDE, OURS, STUDIED, way_of
 
 ROOT = Path(__file__).parents[1]
-KEPT, PAGE = ROOT / "results/learning/runs.jsonl", ROOT / "docs/learning.md"
+KEPT, PAGE = ROOT / "results/learning/runs.jsonl", ROOT / "results/learning/tables.md"
 
 
 def run(half: Half, again: bool) -> None:

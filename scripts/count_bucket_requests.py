@@ -1,4 +1,4 @@
-"""Count the requests that three workers send to a real S3 server. `--write` puts the table into docs/buckets.md."""
+"""Count the requests that three workers send to a real S3 server. `--write` puts the table into docs/network.md."""
 
 import os
 import re
@@ -18,7 +18,7 @@ from networks.s3_server import S3Server
 
 from distsgd import DistributedOptimizer
 
-PAGE = Path(__file__).parents[1] / "docs/buckets.md"
+PAGE = Path(__file__).parents[1] / "docs/network.md"
 WORKERS, PERIOD, STEP_S = 3, 60, 1.0
 DOLLARS = {"PUT": 5e-6, "LIST": 5e-6, "GET": 4e-7, "DELETE": 0.0}  # for each request to S3 Standard
 

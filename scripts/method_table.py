@@ -1,7 +1,7 @@
 """Make the table of all methods in conf/algorithm: paper, communication, vector operations and settings.
 
     python scripts/method_table.py            prints it
-    python scripts/method_table.py --write    puts it into docs/all-methods.md
+    python scripts/method_table.py --write    puts it into docs/methods.md
 
 Each method runs briefly on 4 virtual workers, with a constant gradient and an optimizer that does nothing. Groups have
 2 workers, and asynchronous workers take equally many steps. A method that switches is counted before and after the
@@ -42,7 +42,7 @@ from distsgd.runner.training.simulation import Simulation
 ROOT = Path(__file__).resolve().parent.parent
 ALGORITHMS = str(Path(algorithms.__file__).parent)
 UPDATES = VirtualWorker.update.__code__, VectorMemory.update.__code__  # these only call a method's rule
-PAGE = ROOT / "docs/all-methods.md"
+PAGE = ROOT / "docs/methods.md"
 BEGIN, END = "<!-- the table of methods: scripts/method_table.py --write -->", "<!-- the end of the table -->"
 DIMENSION = 64 * 64
 WORKERS = 4

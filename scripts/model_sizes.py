@@ -1,6 +1,6 @@
 """Compare the ranking of methods on small and on larger models, from the kept runs of the study sizes/methods.
 
-python scripts/model_sizes.py      # rewrites the tables in docs/small-and-large.md, and results/methods/model_sizes.png
+python scripts/model_sizes.py      # rewrites the tables in results/methods/model_sizes.md, and model_sizes.png
 """
 
 import argparse
@@ -21,7 +21,7 @@ from distsgd.runner.runs.finding import finished
 from distsgd.runner.runs.folder import RunFolder
 
 ROOT = Path(__file__).parents[1]
-PAGE, KEPT = ROOT / "docs/small-and-large.md", ROOT / "results/showcase"
+PAGE, KEPT = ROOT / "results/methods/model_sizes.md", ROOT / "results/showcase"
 DATA = {"shakespeare": "Shakespeare", "text": "dictionary", "fashion_mnist": "Fashion-MNIST"}
 SIZES = ["20k", "200k", "1M"]
 # The study also changes these settings, one at a time.

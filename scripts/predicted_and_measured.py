@@ -1,6 +1,6 @@
 """Predict every row of results/published/cluster_times.csv with the simulator, and compare it with the measurement.
 
-python scripts/predicted_and_measured.py            # updates docs/predicted-and-measured.md, and prints more tables
+python scripts/predicted_and_measured.py            # updates the page in results/simulator, and prints more tables
 python scripts/predicted_and_measured.py mine.csv   # only prints the predictions for your rows
 """
 
@@ -29,7 +29,7 @@ from distsgd.runner.schema import Config
 from distsgd.runner.training.simulation import Simulation
 
 ROOT = Path(__file__).resolve().parents[1]
-DATA, PAGE = ROOT / "results/published/cluster_times.csv", ROOT / "docs/predicted-and-measured.md"
+DATA, PAGE = ROOT / "results/published/cluster_times.csv", ROOT / "results/simulator/predicted_and_measured.md"
 OUTPUT = ROOT / "results/simulator/predicted_and_measured"
 GBIT = 1e9 / 8
 

@@ -5,7 +5,7 @@
     python scripts/race.py time      # the best ones with three new seeds; it takes 2.5 hours on a quiet machine
 
 The last two make only the runs that results/race/runs.jsonl lacks, so delete it after changing the task. They need
-Debian's dict-gcide, and `pip install torchft 'opentelemetry-sdk==1.39.*'`. docs/race.md has the rules.
+Debian's dict-gcide, and `pip install torchft 'opentelemetry-sdk==1.39.*'`. results/race/rules.md has the rules.
 """
 
 import argparse
@@ -25,9 +25,9 @@ from trainings import own_loops
 from trainings.auto_tasks import dictionary
 
 ROOT = Path(__file__).parents[1]
-KEPT, PAGE = ROOT / "results/race/runs.jsonl", ROOT / "docs/race.md"
+KEPT, PAGE = ROOT / "results/race/runs.jsonl", ROOT / "results/race/rules.md"
 TIMED_NOTE = """\
-[The race](../../docs/race.md) has the rules. For DDP and torchft, the table shows the equivalent settings of distsgd.
+[Another page](rules.md) has the rules. For DDP and torchft, the table shows the equivalent settings of distsgd.
 `"auto"` and the runs with kills were not tuned, so they have no prediction."""
 
 

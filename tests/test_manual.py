@@ -133,13 +133,17 @@ def test_links_lead_somewhere(page: Path) -> None:
 def test_the_race_quotes_the_kept_runs():
     standings = Standings(Kept(ROOT / "results/race/runs.jsonl", refuse))
     assert report.table(report.timed_rows(standings)) in (ROOT / "results/race/timed.md").read_text()
-    assert report.table(report.summary_rows(standings)) in (ROOT / "docs/race.md").read_text()
-    assert all(f"reached {row[1]}" in (ROOT / "docs/race.md").read_text() for row in rematch.rows(standings)[1:])
+    rules, summary = (ROOT / "results/race/rules.md").read_text(), report.summary_rows(standings)
+    assert report.table(summary) in rules
+    assert all(f"reached {row[1]}" in rules for row in rematch.rows(standings)[1:])
+    [best] = [row for row in summary if row[0] == "distsgd, best fixed"]
+    assert f"{best[1]}, {best[2]} and {best[3]} times" in (ROOT / "docs/measurements.md").read_text()
 
 
 def test_the_benchmark_of_learning_quotes_the_kept_runs():
-    kept, page = KeptTrainings(ROOT / "results/learning/runs.jsonl"), (ROOT / "docs/learning.md").read_text()
-    assert learning.with_tables(page, kept) == page
+    kept, page = KeptTrainings(ROOT / "results/learning/runs.jsonl"), (ROOT / "docs/measurements.md").read_text()
+    tables = (ROOT / "results/learning/tables.md").read_text()
+    assert learning.with_tables(tables, kept) == tables
     found = [learning.speedup(kept, HELD_OUT, training, OURS[0]) for training in HELD_OUT.trainings]
     assert f"{min(found):.1f} to {max(found):.1f} times fewer steps" in page
     assert f"That is {learning.share(kept, HELD_OUT, OURS[0]):.2f} of AllReduce's speed-up" in page
@@ -167,7 +171,7 @@ def test_the_example_model_trains(tmp_path: Path) -> None:
     page = (ROOT / "docs/data.md").read_text()
     [code] = [block for block in blocks("python", page) if "def classifier" in block]
     (tmp_path / "net.py").write_text(code)
-    [typed] = re.findall("run-experiment model=net:.*", page)
+    [typed] = re.findall("run-experiment model=net:classifier.*", page)
     result = summary(f"{typed} launcher=simulated gpus_per_node=1", tmp_path)
     assert result["model"] == "net.classifier"
     assert result["top1_mean_model"] > 0.5

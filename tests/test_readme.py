@@ -33,9 +33,9 @@ def commands_in(block):
     return [words for words in lines if words and words[0] in COMMANDS]
 
 
-PAGES = {name: (ROOT / f"docs/{name}.md").read_text() for name in ("guide", "recommend", "own-loop")}
+PAGES = {name: (ROOT / f"docs/{name}.md").read_text() for name in ("guide", "choosing", "own-loop")}
 ON_OWN_TEXT = [
-    next(block for block in blocks(r"\w*", PAGES[name]) if "mine.txt" in block) for name in ("guide", "recommend")
+    next(block for block in blocks(r"\w*", PAGES[name]) if "mine.txt" in block) for name in ("guide", "choosing")
 ]
 BLOCKS = [lines for block in [*blocks(r"\w*", README), *ON_OWN_TEXT] if (lines := commands_in(block))]
 

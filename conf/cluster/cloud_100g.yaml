@@ -1,5 +1,5 @@
 # Machines of 8 GPUs, with NCCL over RDMA at 100 Gbit/s. If NCCL has to use TCP on such links, choose cloud_25g.
-# docs/predicted-and-measured.md compares these settings with measurements.
+# docs/measurements.md compares these settings with measurements.
 defaults:
   - infiniband_100g
 

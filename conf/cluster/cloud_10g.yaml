@@ -1,4 +1,4 @@
-# Cloud machines in one zone, with NCCL over TCP at 10 Gbit/s. docs/predicted-and-measured.md compares these settings
+# Cloud machines in one zone, with NCCL over TCP at 10 Gbit/s. docs/measurements.md compares these settings
 # with measurements. The latency and the NVLink inside a node are assumptions; PCIe measured 4.6e9 bytes per second.
 defaults:
   - 10gbe

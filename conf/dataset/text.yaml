@@ -10,7 +10,7 @@ vocabulary: null           # how many tokens to learn (byte pair encoding); null
 tokenizer: null            # a tokenizer.json or a model's folder, instead of learning tokens; null: a pretrained model's own
 marks: null                # special tokens such as <|im_end|> in the text. tokens: get their ids; text: stay letters;
                            # null: tokens for a pretrained model or a tokenizer's folder
-format: null               # text | chat (see docs/fine-tuning.md); null: detect it
+format: null               # text | chat (see docs/data.md); null: detect it
 loss: answers              # for chats. answers: train only the assistant's turns; all: every token
 template: null             # for chats: plain | none | a Jinja file; null: the model's own chat template
 token_bits: null           # 8 | 16 | 32 | 64, for token files without a header; null: detect it

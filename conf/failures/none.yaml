@@ -1,4 +1,4 @@
-# What a run does when workers fail (docs/failures.md), and failures to inject into a simulated or emulated run.
+# What a run does when workers fail (docs/cluster.md), and failures to inject into a simulated or emulated run.
 # `plan` is a list such as
 #   - {worker: 3, dies_at_s: 12, returns_at_s: 20}       or node: [1, 4]
 #   - {node: 1, pauses_at_s: 5, resumes_at_s: 9}

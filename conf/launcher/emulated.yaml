@@ -1,4 +1,4 @@
-# Runs real processes on this machine over rate-limited links (docs/emulation.md). `cluster` sets the bandwidths, and
+# Runs real processes on this machine over rate-limited links (docs/simulator.md). `cluster` sets the bandwidths, and
 # `cluster` or `cost` sets the time per gradient. Each node has one process unless gpus_per_node is set.
 defaults:
   - override /cluster@_global_.cluster: 10gbe

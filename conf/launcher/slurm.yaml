@@ -1,5 +1,5 @@
 # Submits a SLURM job with one task per process; a sweep becomes a job array. Values go to sbatch, and null keeps the
-# cluster's default. A file for your own cluster begins with `defaults: [slurm]`; see docs/slurm.md.
+# cluster's default. A file for your own cluster begins with `defaults: [slurm]`; see docs/cluster.md.
 kind: slurm
 timeout_s: 1800            # longest wait for another worker's message before the run fails
 gpus_per_node: 8           # GPUs and processes per node, unless the top-level gpus_per_node is set
@@ -28,7 +28,7 @@ array_parallelism: 256     # how many jobs of an array may run at the same time
 
 # Stopping and resuming
 independent: false         # true: one job per worker, so preemption takes one worker and not the run. Needs
-                           # failures.collective=continue; mem and gres are then per worker. See docs/failures.md
+                           # failures.collective=continue; mem and gres are then per worker. See docs/cluster.md
 requeue: true              # requeue the job and resume after preemption, the time limit or a node failure
 signal: USR2               # USR2 or USR1: announces the time limit, so that the run saves a checkpoint and stops
 signal_delay_s: 90         # seconds between the signal and the time limit; SLURM may send it up to 60 s earlier

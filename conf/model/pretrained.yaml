@@ -1,4 +1,4 @@
-# Fine-tune a causal language model or an image classifier of transformers or timm. See docs/fine-tuning.md
+# Fine-tune a causal language model or an image classifier of transformers or timm. See docs/data.md
 _target_: distsgd.runner.pretrained.pretrained
 name: null                 # a name on the Hugging Face hub, such as distilbert/distilgpt2, or a folder
 lora: null                 # the rank of LoRA adapters; only they and a classifier's head train. null: all weights train

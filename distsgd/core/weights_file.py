@@ -1,7 +1,7 @@
 """Write a `state_dict` in the safetensors format: the header's length, a JSON header, and the tensors' bytes.
 
 The library's own writer refuses tied weights unless they are copied, and takes all tensors from a GPU at once.
-This one holds only a small piece at a time, so saving stays within docs/memory.md.
+This one holds only a small piece at a time, so saving stays within docs/compatibility.md.
 """
 
 import json

@@ -1,6 +1,6 @@
 """The time of an all-reduce across nodes as NCCL and gloo run it: on one ring through every process.
 
-On a ring of N processes, every link carries 2 (N - 1) / N of the vector. docs/predicted-and-measured.md compares these
+On a ring of N processes, every link carries 2 (N - 1) / N of the vector. docs/measurements.md compares these
 formulas with real clusters.
 """
 

@@ -10,7 +10,7 @@ survive  The failed machine's steps are lost from its last average until the fir
          at once within ten years.
 
 Each returning worker gets its own handover, so surviving is underestimated where handovers take most of the time. When
-simulated workers drop out at random, the lost throughput agrees within 15 %. docs/failure-costs.md has more limits.
+simulated workers drop out at random, the lost throughput agrees within 15 %. docs/measurements.md has more limits.
 """
 
 import math

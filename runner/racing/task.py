@@ -170,7 +170,7 @@ class Task:
             words = [*alone(words), "cluster.links=[]", "cluster.regions=null"]
             words += ["cluster.compute.slow=null", "cluster.compute.sleep_ranks=[]"]
         if candidate.get("compression") == "power_sgd" and self.is_stand_in:
-            # At the same rank, a wider model sends a smaller share of its parameters. See docs/small-and-large.md.
+            # At the same rank, a wider model sends a smaller share of its parameters. See docs/measurements.md.
             size = round(self.config.cost["message_bytes"] / self.shrinkage ** (1 / 3))
             words = overridden(words, [f"cost.message_bytes={size}"])
             if speeds := speeds_of(make.cost(self.config), PowerSGD()):  # it still compresses the whole model

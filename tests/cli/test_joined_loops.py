@@ -102,10 +102,11 @@ def test_a_machine_that_saves_alone_does_not_wait_for_others_that_measure_or_cou
 def test_the_manuals_commands_train_the_manuals_loop(machines):
     root = Path(__file__).parents[2]
     typed = re.findall(
-        r"^distsgd (join|status|stop) tcp://HOST:29500/run-1(.*)", (root / "docs/join.md").read_text(), re.MULTILINE
+        r"^distsgd (join|status|stop) tcp://HOST:29500/run-1(.*)", (root / "docs/start.md").read_text(), re.MULTILINE
     )
     join, *others = ([name, *shlex.split(rest, comments=True)] for name, rest in typed)
-    code = re.findall(r"```python\n(.*?)```", (root / "docs/elastic-loop.md").read_text(), re.DOTALL)[0]
+    section = (root / "docs/own-loop.md").read_text().partition("\n## Surviving failures\n")[2]
+    code = re.findall(r"```python\n(.*?)```", section, re.DOTALL)[0]
     slowly = "    __import__('time').sleep(0.25 * __import__('os').path.exists('../slow'))\n"
     flags, command = join[1 : join.index("--")], [sys.executable, join[-1]]
     with machines.slowly():

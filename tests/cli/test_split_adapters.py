@@ -204,7 +204,8 @@ def test_the_readmes_commands_train_the_manuals_loop(machines):
     root = SCRIPTS.parents[2]
     typed = re.findall(r"^(?:DISTSGD_SECRET=... )?distsgd (.*)", (root / "README.md").read_text(), re.MULTILINE)
     start, join, *others = (shlex.split(each.replace("python", sys.executable), comments=True) for each in typed)
-    code = re.findall(r"```python\n(.*?)```", (root / "docs/elastic-loop.md").read_text(), re.DOTALL)[0]
+    section = (root / "docs/own-loop.md").read_text().partition("\n## Surviving failures\n")[2]
+    code = re.findall(r"```python\n(.*?)```", section, re.DOTALL)[0]
     slowly = "    __import__('time').sleep(0.25 * __import__('os').path.exists('../slow'))\n"
     first, second = machines.add(), machines.add()
     for each in (first, second):

@@ -14,7 +14,7 @@ from distsgd.core.staging import from_host, to_host
 from distsgd.own_loop.auto.costs import Costs
 
 pytestmark = [pytest.mark.needs("stand_in"), pytest.mark.multiproc, pytest.mark.slow]
-ROOM = {  # what the limits of docs/memory.md leave beside the six vectors of these methods
+ROOM = {  # what the limits of docs/compatibility.md leave beside the six vectors of these methods
     "int8": {"NCCL": 0.5, "elastic": 1.5},
     "int4": {"NCCL": 0.5, "elastic": 1.5},
     "sparseloco": {"NCCL": 0.3, "elastic": 2.3},

@@ -43,7 +43,7 @@ def test_the_stated_versions_are_those_that_the_tests_run(package):
     support = SUPPORTED[package]
     for file, (major, minor) in {"constraints-oldest.txt": support.oldest, "constraints.txt": support.newest}.items():
         assert f"\n{package}=={major}.{minor}." in (ROOT / file).read_text()
-        assert f" {major}.{minor} " in (ROOT / "docs/frameworks.md").read_text()
+        assert f" {major}.{minor} " in (ROOT / "docs/scripts.md").read_text()
 
 
 def test_an_old_version_is_only_refused_if_it_lacks_a_name(monkeypatch, caplog):

@@ -187,7 +187,7 @@ def test_a_killed_and_a_frozen_worker_return(workers, method, settings, equal_ev
 
 @pytest.mark.slow
 def test_the_script_in_the_manual_survives_with_one_torchrun_per_machine(tmp_path):
-    page = (Path(__file__).parents[2] / "docs/elastic-loop.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/own-loop.md").read_text().partition("\n## Surviving failures\n")[2]
     code, arguments = re.findall(r"```python\n(.*?)```", page, re.DOTALL)[:2]
     code = re.sub(r"optimizer = distsgd\.Dist.*\n", lambda _: arguments, code).replace("1000", "800")
     pause = "    while step == 300 and not os.path.exists('go'):\n        __import__('time').sleep(0.01)\n"

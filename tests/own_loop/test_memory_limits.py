@@ -1,4 +1,4 @@
-"""No phase of a worker's life takes more memory than docs/memory.md says."""
+"""No phase of a worker's life takes more memory than docs/compatibility.md says."""
 
 import re
 from pathlib import Path
@@ -11,7 +11,7 @@ from torch.nn.parallel import DistributedDataParallel
 
 from distsgd import DistributedOptimizer
 
-PAGE = (Path(__file__).parents[2] / "docs/memory.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs/compatibility.md").read_text()
 ROWS = re.findall(r"^\| `(\w+)` \| (?:`(.*)` )?\| ([\d.]+) \|$", PAGE, re.MULTILINE)
 PERIODS = {"local_sgd": 2, "diloco": 2, "split_local_sgd": 2, "sparseloco": 2, "streaming_diloco": 8}
 ELASTIC_BY_DEFAULT = [("allreduce", ""), ("sgp", "")]

@@ -1,4 +1,4 @@
-"""A split batch stays within the limits that docs/memory.md gives for `elastic`."""
+"""A split batch stays within the limits that docs/compatibility.md gives for `elastic`."""
 
 import gc
 

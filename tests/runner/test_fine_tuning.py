@@ -110,7 +110,7 @@ def test_a_language_model_opens_with_its_tokenizer_and_has_the_score(line, tmp_p
 
 
 def test_the_function_in_the_manual_trains_and_its_model_opens_as_shown(tmp_path, made, monkeypatch):
-    page = (Path(__file__).parents[2] / "docs/fine-tuning.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/data.md").read_text().partition("\n## Fine-tuning\n")[2]
     opening, function = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     [typed] = re.findall(r"run-experiment model=net(:adapted.*)", page.replace(" lr=", " optimizer.lr="))
     sizes = {"vocab_size": 12, "hidden_size": 8, "intermediate_size": 8, "num_hidden_layers": 1}

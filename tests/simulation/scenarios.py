@@ -158,7 +158,7 @@ class Training:
         self.world.start(process, self._script, self, rank)
 
     def script(self, rank):
-        """The loop of docs/elastic-loop.md."""
+        """The loop of docs/own-loop.md."""
         with self.optimizer(rank) as (optimizer, weights):
             optimizer.load(f"{self.folder}/{rank}")
             for step in self.steps(optimizer):

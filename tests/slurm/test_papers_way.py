@@ -1,4 +1,4 @@
-"""The commands of docs/on-a-cluster.md, in their order, from an installed wheel in an empty folder.
+"""The commands that reproduce a paper in docs/cluster.md, in their order, from an installed wheel in an empty folder.
 
 They have the rehearsal's settings. The timing runs are shorter, and read Fashion-MNIST from a folder like ImageNet's.
 """
@@ -20,7 +20,7 @@ from test_manual import ROOT, blocks
 
 from distsgd.runner.runs import checkpoints
 
-PAGE = (ROOT / "docs/on-a-cluster.md").read_text()
+PAGE = (ROOT / "docs/cluster.md").read_text().partition("\n## Reproduce a paper")[2].partition("\n## ")[0]
 *STEPS, REHEARSAL = blocks(r"\w*", PAGE)
 FASHION = Path("/usr/share/datasets/fashion-mnist")
 FOLDER = "dataset.root=images dataset.crop=28 dataset.resize=28 dataset.loader_processes=0 steps=40"

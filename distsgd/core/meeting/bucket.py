@@ -58,7 +58,7 @@ class Bucket:
         except ImportError:
             raise ConfigError(setting, url, "needs the extra `bucket`", "pip install obstore") from None
         except OSError as error:
-            raise ConfigError(setting, url, str(error), "see docs/buckets.md for the variables to export") from None
+            raise ConfigError(setting, url, str(error), "see docs/network.md for the variables to export") from None
         self._relays = Relays(self)
 
     def __str__(self) -> str:

@@ -2,7 +2,7 @@
 
 from distsgd.errors import ConfigError
 
-WRAP = """add these lines, as docs/elastic-loop.md explains:
+WRAP = """add these lines, as docs/own-loop.md explains:
     optimizer = distsgd.DistributedOptimizer(optimizer, model, "auto", total_steps=STEPS)
     loader = DataLoader(dataset, batch_sampler=optimizer.sampler(dataset, BATCH_SIZE))
     for step, batch in zip(optimizer.steps(STEPS, scheduler), loader):

@@ -1,1 +1,1 @@
-"""`DistributedOptimizer(elastic=True)`: workers that may fail and return. docs/elastic-loop.md is its manual."""
+"""`DistributedOptimizer(elastic=True)`: workers that may fail and return. docs/own-loop.md is its manual."""

@@ -1,1 +1,1 @@
-"""What a training does beside training if `distsgd join` has started it. docs/join.md is its manual."""
+"""What a training does beside training if `distsgd join` has started it. docs/start.md is its manual."""

@@ -254,7 +254,7 @@ def test_the_printed_code_has_the_optimizer_of_the_printed_command(name):
 
 @pytest.mark.skipif(not hasattr(torch.optim, "Muon"), reason="this torch has no Muon")
 def test_the_manual_builds_muon():
-    page = (Path(__file__).parents[3] / "docs/recommend.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/choosing.md").read_text().partition("### Muon in your own loop")[2]
     code = page.partition("```python")[2].partition("```")[0]
     loop = "for _ in range(2):\n next_loss().backward(); optimizer.step(); optimizer.zero_grad()\noptimizer.finish()"
     assert type(trained_by(f"import torch, distsgd{code}{loop}")[1].optimizers[0]) is torch.optim.Muon

@@ -1,4 +1,4 @@
-"""A process of `run-experiment` takes no more memory than docs/memory.md says, from its start to its end."""
+"""A process of `run-experiment` takes no more memory than docs/compatibility.md says, from its start to its end."""
 
 import re
 from pathlib import Path
@@ -18,7 +18,7 @@ from distsgd.runner.training import components
 from distsgd.runner.training.evaluation import Evaluator
 from distsgd.runner.training.train import train
 
-PAGE = (Path(__file__).parents[3] / "docs/memory.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs/compatibility.md").read_text()
 ROWS = re.findall(r"^\| `(\w+)` \| (?:`(.*)` )?\| ([\d.]+) \|$", PAGE, re.MULTILINE)
 DATA = "dataset=synthetic dataset.shape=[1,4,4] dataset.train_samples=32 dataset.test_samples=4 batch_size=2"
 TASK = f"{DATA} launcher=local device=cpu nodes=2 optimizer=adamw_matrices model.hidden=[{','.join(['360'] * 33)}]"

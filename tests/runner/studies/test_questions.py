@@ -31,7 +31,7 @@ def script() -> dict[str, Any]:
 
 
 def test_the_manual_shows_the_verdicts_of_the_kept_runs(script: dict[str, Any]) -> None:
-    assert script["table"](script["read_losses"](KEPT)) in (ROOT / "docs/disagreements.md").read_text()
+    assert script["table"](script["read_losses"](KEPT)) in (ROOT / "results/methods/questions.md").read_text()
 
 
 @pytest.mark.parametrize(
