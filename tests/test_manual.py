@@ -20,7 +20,8 @@ from suite.kept import Kept as KeptTrainings
 from suite.ways import OURS
 
 ROOT = Path(__file__).parent.parent
-PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").glob("*.md"))]
+DETAILS = [page for page in sorted(ROOT.glob("results/*/*.md")) if "[The manual](" in page.read_text()]
+PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").glob("*.md")), *DETAILS]
 README, EXTENDING = (ROOT / "README.md").read_text(), (ROOT / "docs/extending.md").read_text()
 
 
@@ -133,10 +134,10 @@ def test_links_lead_somewhere(page: Path) -> None:
 def test_the_race_quotes_the_kept_runs():
     standings = Standings(Kept(ROOT / "results/race/runs.jsonl", refuse))
     assert report.table(report.timed_rows(standings)) in (ROOT / "results/race/timed.md").read_text()
-    rules, summary = (ROOT / "results/race/rules.md").read_text(), report.summary_rows(standings)
-    assert report.table(summary) in rules
+    rules = (ROOT / "results/race/rules.md").read_text()
+    assert report.table(report.summary_rows(standings)) in rules
     assert all(f"reached {row[1]}" in rules for row in rematch.rows(standings)[1:])
-    [best] = [row for row in summary if row[0] == "distsgd, best fixed"]
+    best = re.search(r"\| distsgd, best fixed \| (\S+) \| (\S+) \| (\S+) ", rules)
     assert f"{best[1]}, {best[2]} and {best[3]} times" in (ROOT / "docs/measurements.md").read_text()
 
 
