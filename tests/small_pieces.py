@@ -10,6 +10,7 @@ SMALL = {
     "core.elastic.packing": {"PIECE_BYTES": 1 << 16},
     "core.real.means": {"MEAN_PIECE": 1 << 12},
     "core.real.transport": {"MOST_UNSENT_BYTES": 1 << 14},
+    "own_loop.ahead.provisional": {"LEAST_PIECE": 1 << 12},
     "runner.pieces": {"SMALLEST": 1 << 12},
 }
 

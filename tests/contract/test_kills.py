@@ -44,6 +44,7 @@ METHODS = {  # settings, and the compressions that suit it
     "sparseloco": ({"period": 2}, ["sparse_2bit"]),
     "sgp": ({}, ["none"]),
     "split_local_sgd": ({"period": 3, "overlap": 1}, ["none", "int4"]),
+    "step_ahead": ({}, ["none", "rotated"]),
 }
 
 
@@ -64,7 +65,7 @@ class Case(NamedTuple):
             return [0, 0, 0]
         if self.compression == "none":
             return [0, 1, 3]
-        is_early = self.method in ("streaming_diloco", "eager_diloco", "split_local_sgd")
+        is_early = self.method in ("streaming_diloco", "eager_diloco", "split_local_sgd", "step_ahead")
         rounds = 1 if is_early else {"power_sgd": 6, "sparse_2bit": 3}.get(self.compression, 4)
         return [*range(1, 2 * rounds, 2)]  # the first and the last of several rounds are votes
 
@@ -85,6 +86,8 @@ def pairwise():
 def shared_part(method, state):
     if method == "split_local_sgd":
         return [state.theta, state.m]
+    if method == "step_ahead":
+        return [state.x if state.theta is None else state.theta]
     if method == "streaming_diloco":
         return [each for fragment in state.fragments for each in (fragment.x, fragment.m)]
     return [] if method == "sgp" else [state.x, getattr(state, "m", None)]

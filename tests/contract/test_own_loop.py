@@ -13,9 +13,9 @@ from torch.nn.functional import cross_entropy
 from torch.nn.utils import parameters_to_vector
 
 from distsgd import DistributedOptimizer
-from distsgd.core.survival import steps_ahead
 from distsgd.core.conf.build import build, locate
 from distsgd.core.conf.yaml_files import read_yaml
+from distsgd.core.survival import steps_ahead
 from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.factories import make_model
 from distsgd.runner.training.components import assemble

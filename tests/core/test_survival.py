@@ -49,7 +49,7 @@ def test_a_compression_is_never_the_reason_to_refuse():
     reasons = {method: reason for reason, methods in REFUSED.items() for method in methods.split()}
     assert {*problems} == {(method, compression) for method, _, compression in valid if method in reasons}
     assert all(reasons[method] in problem for (method, _), problem in problems.items())
-    assert (len(valid), len(valid) - len(problems)) == (162, 140)
+    assert (len(valid), len(valid) - len(problems)) == (179, 156)
 
 
 def test_each_interface_is_refused_in_its_own_words():

@@ -89,6 +89,39 @@ def most_work(machines, workers, method, parameters, backend, is_whole=False):
     return {name: max(each[name] for each in found) for name in found[0]}
 
 
+def step_ahead_of(machine, parameters, shrink):
+    """Return the counts of a whole late step with its provisional one. `memory` includes the model and AdamW."""
+    import torch
+    from small_pieces import shrunk_pieces
+
+    from distsgd import DistributedOptimizer
+
+    layers = 64
+    torch.manual_seed(machine.rank)
+    others = stand_in.counts()["live"]
+    model = torch.nn.ParameterList(torch.zeros(parameters // shrink // layers + 1) for _ in range(layers))
+    inner = torch.optim.AdamW(model.to(machine.device).parameters(), fused=True)
+    with shrunk_pieces(shrink):
+        optimizer = DistributedOptimizer(inner, model, "step_ahead", **machine.team)
+        for _ in optimizer.steps(5):
+            for each in model:
+                each.grad = torch.randn_like(each)
+            torch.nn.utils.clip_grad_norm_(model.parameters(), 1.0)
+            torch.cuda.reset_peak_memory_stats()
+            before = stand_in.counts()
+            optimizer.step()
+            after = stand_in.counts()
+            optimizer.zero_grad()
+        optimizer.finish()
+    counted = {name: after[name] - before[name] for name in ("launches", "syncs", "pageable")}
+    return counted | {"memory": (after["peak"] - others) / sum(each.nbytes for each in model)}
+
+
+def most_in_a_step_ahead(machines, workers, parameters, backend):
+    found = machines.run(step_ahead_of, ["cuda"] * workers, parameters, parameters // VALUES, backend=BACKENDS[backend])
+    return {name: max(each[name] for each in found) for name in found[0]}
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--workers", type=int, nargs="+", default=[2, 8])
@@ -104,6 +137,12 @@ def main():
             work = most_work(machines, workers, method, SIZES[size], backend, options.whole)
             counts = " | ".join(f"{work[name]:,}" for name in ("launches", "batches", "syncs"))
             print(f"| {method} | {backend} | {workers} | {size} | {counts} | {work['memory']:.2f} |", flush=True)
+        print("\n| a whole step of step_ahead | workers | parameters | launches | waits of the host | all memory |")
+        print("|---|--:|--:|--:|--:|--:|")
+        for backend, workers, size in product(BACKENDS, (2, 4), options.sizes):
+            work = most_in_a_step_ahead(machines, workers, SIZES[size], backend)
+            counts = f"{work['launches']:,} | {work['syncs']} | {work['memory']:.2f}"
+            print(f"| {backend} | {workers} | {size} | {counts} |", flush=True)
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 import stand_in
 import torch
-from count_work import SIZES, most_work
+from count_work import SIZES, most_in_a_step_ahead, most_work
 
 from distsgd import DistributedOptimizer
 from distsgd.algorithms.compression.quantization import Quantized
@@ -31,6 +31,14 @@ def test_a_mean_stays_within_its_counts(machines, method, backend, workers, size
     assert 1 <= work["syncs"] <= (1 if backend == "NCCL" else 64)
     assert work["pageable"] < 100  # bytes: the largest and the smallest value
     assert 0 < work["memory"] <= ROOM[method][backend]
+
+
+@pytest.mark.parametrize("backend", ["NCCL", "elastic"])
+def test_a_step_ahead_stays_within_its_counts(machines, backend):
+    work = most_in_a_step_ahead(machines, 2, SIZES["1B"], backend)
+    assert 100 < work["launches"] <= 1500
+    assert work["syncs"] <= (0 if backend == "NCCL" else 2)
+    assert 6 < work["memory"] <= 7
 
 
 def there_and_back(machine, shapes):

@@ -145,6 +145,27 @@ def test_a_resumed_training_has_the_same_bits():
 
 @pytest.mark.slow
 @on_ranks(2)
+def test_elastic_workers_that_resume_together_keep_their_error_feedback(tmp_path):
+    def unsent(optimizer):
+        return optimizer._participant._stepper.worker.error_feedback["gradients"]["unsent"].clone()
+
+    model, optimizer = wrapped("step_ahead", with_spare(), elastic=tmp_path / "first")
+    train(model, optimizer, optimizer.steps(4))
+    state = stored(optimizer.state_dict())
+    before = unsent(optimizer)
+    optimizer.finish()
+    model, optimizer = wrapped("step_ahead", with_spare(), elastic=tmp_path / "second")
+    optimizer.load_state_dict(state)
+    for step in optimizer.steps(5):
+        assert before.any()
+        assert torch.equal(unsent(optimizer), before)
+        train(model, optimizer, [step])
+    optimizer.finish()
+    assert step == 4
+
+
+@pytest.mark.slow
+@on_ranks(2)
 def test_each_worker_may_have_its_own_loss_scale_and_overflow():
     model, optimizer = wrapped("step_ahead", with_spare(), compression="none")
     scaler = torch.GradScaler("cpu", init_scale=4.0 ** (1 + dist.get_rank()))

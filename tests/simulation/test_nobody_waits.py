@@ -5,6 +5,7 @@ python tests/simulation/test_nobody_waits.py 0 200    # prints each seed's time 
 
 import gc
 import random
+import re
 import sys
 from dataclasses import replace
 from types import ModuleType
@@ -138,7 +139,8 @@ def test_the_first_machine_computes_only_the_samples_that_are_missing():
 @pytest.mark.slow
 def test_a_slow_first_machine_says_what_handing_over_would_gain():
     job = Job(replace(TWO, steps=STEPS, step_s=STEP_S), lambda rank, _: 0.25 if rank else 1)
-    assert "worker 0 is 4.0 times slower than machine 1" in job.log or "worker 0 is 4.1 times slower" in job.log
+    [slower] = re.findall(r"worker 0 is (\S+) times slower than machine 1", job.log)
+    assert float(slower) == pytest.approx(4, abs=0.15)  # each pass takes up to 2 % more or less
     assert "To hand the job over" not in Job(replace(TWO, steps=STEPS, step_s=STEP_S), lambda *_: 1).log
 
 

@@ -32,6 +32,13 @@ class Watched(Run):
         self.seen[participant.completed_steps].add(checksum(split.parameters[0].detach()))
 
 
+class Clamping(Run):
+    """Its script limits a weight after each step."""
+
+    def after_step(self, participant, split, sleep):
+        split.parameters[0].data[0] = 5
+
+
 class WithAdam(Run):
     def _model(self):
         weights, _ = super()._model()
@@ -73,6 +80,12 @@ def test_a_link_that_is_nearly_full_is_hidden(workers, slower, least):
     run = Watched(replace(AHEAD, workers=workers, bandwidth=bandwidth, delay_s=0.03), lambda rank, _: slower**rank)
     assert run.speedup(5) > least, run.log
     assert {len(each) for each in run.seen.values()} == {1}
+
+
+@pytest.mark.slow
+def test_what_the_script_changes_between_steps_reaches_the_true_weights():
+    run = Clamping(replace(AHEAD, steps=12))
+    assert run.weights[0] == pytest.approx(5, abs=0.01)
 
 
 @pytest.mark.slow
