@@ -243,6 +243,7 @@ class Stepper:
 
     def begin_step(self) -> None:
         """Show the weights at which the coming gradient is computed, if the model has had the true ones so far."""
+        self.worker.late.clipping.forget()
         if self.worker.late.is_due:
             self._keep_edits()
             self.worker.late.catch_up()

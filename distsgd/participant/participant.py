@@ -243,6 +243,7 @@ class Participant:
         def undo() -> None:
             for optimizer in self._stepper.inner.optimizers:
                 optimizer.zero_grad()
+            self._worker.late.clipping.forget()
             handover.load_states(self._stepper, stateful, states)
             for each, value in statistics:
                 each.copy_(value)
