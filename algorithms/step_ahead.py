@@ -1,6 +1,7 @@
 """Step ahead: each gradient travels while the next step computes.
 
-After SAPipe (Chen, Xie, Ma, Gu, Peng, Lin, Wu, Zhu, NeurIPS 2022), with its prediction from the local gradient.
+After SAPipe (Chen et al., NeurIPS 2022, no arXiv number), with its prediction from the local gradient. ACCO
+(arXiv:2406.02613) predicts from an exchanged half of the batch instead, and so sends twice in each step.
 
     g_j = worker j's gradient at x_j ;  send it
     theta <- step(theta, mean_j g'_j)        g': the gradients of the step before, which have arrived meanwhile

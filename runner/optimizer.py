@@ -119,6 +119,8 @@ class LocalOptimizer:
         """See `algorithms.worker.Worker`, also for `descend_ahead`."""
         assert step.g is not None
         with using_rates(self.optimizer.param_groups, step.rates):
+            if self.overwrites_x and self.clip_norm is not None:  # so the mean is given up too
+                return self._moved(x, step.g.mul_(clipping_factor(step.g, self.clip_norm)))
             return self._moved(x, self._clipped(step.g))
 
     def descend_ahead(self, x: Tensor, g: Tensor) -> Tensor:
@@ -160,8 +162,11 @@ class LocalOptimizer:
         return x
 
     @torch.no_grad()
-    def descend_in_pieces(self, x: Tensor, g: Sliced) -> None:
-        """Take a fused step in place, with the bits of `descend`. The gradient is clipped already."""
+    def descend_in_pieces(self, x: Tensor, g: Sliced, *, forgets: bool = False) -> None:
+        """Take a fused step in place, with the bits of `descend`, or if it `forgets` of `descend_ahead`.
+
+        The gradient is clipped already.
+        """
         [group], states = self.optimizer.param_groups, self.optimizer.state
         decay = group["weight_decay"]
         if isinstance(self.optimizer, AdamW):
@@ -171,9 +176,9 @@ class LocalOptimizer:
         after = dict(before)
         for piece in pieces_of(len(x)):
             state = {name: value[piece] if value.dim() else value.clone() for name, value in before.items()}
-            states[self.parameter] = state
+            states[self.parameter] = {name: value.clone() for name, value in state.items()} if forgets else state
             self._update(x[piece], g[piece])
-            for name, value in state.items():
+            for name, value in () if forgets else state.items():
                 if not value.dim():  # the step counter
                     after[name] = value
                 elif name not in before:  # the first step has created it

@@ -1,4 +1,4 @@
-# Step ahead (after SAPipe, Chen et al. 2022): each gradient travels while the next step computes.
+# Step ahead (after Chen et al. 2022, SAPipe): each gradient travels while the next step computes.
 defaults:
   - override /topology@_global_.topology: none
   - override /compression@_global_.compression: rotated

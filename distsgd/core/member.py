@@ -223,7 +223,7 @@ class Member(ABC):
         if self.size == 1:
             return None
         rates = [] if self.optimizer is None else self.optimizer.rates()
-        return then(start(g, self.everyone, 0.0, GRADIENTS), lambda mean: LateStep(mean, rates))
+        return then(start(g, self.everyone, since=0.0, of=GRADIENTS), lambda mean: LateStep(mean, rates))
 
     def descend_late(self, x: Vector, step: LateStep) -> Vector:
         return x if self.optimizer is None else self.optimizer.descend_late(x, step)

@@ -72,7 +72,7 @@ class Attendance:
     def postpone(self, g: Vector) -> Handle[LateStep] | None:
         if self._member.is_away:  # so it sends only zeros
             self._member.error_feedback.clear()
-        return self._member.postponed(g, self.all_reduce)
+        return self._member.postponed(g[:], self.all_reduce)
 
     async def _gradient(self, x: Vector, group: Group | None) -> Vector:
         present = None if group is None else await self._vote(group, ahead=1)

@@ -54,7 +54,7 @@ def _step_in_place(worker: ProcessWorker, algorithm: Algorithm, by_layer: bool) 
     if by_layer and not (reads_gradients or steps_ahead(algorithm)):
         worker.in_place = InPlaceSteps.of(optimizer, problem)
     optimizer.overwrites_x = is_large(problem.dimension)
-    worker.steps_in_pieces = optimizer.overwrites_x and optimizer.is_fused and not steps_ahead(algorithm)
+    worker.steps_in_pieces = optimizer.overwrites_x and optimizer.is_fused
 
 
 @dataclass

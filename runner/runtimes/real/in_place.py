@@ -26,8 +26,8 @@ BY_LAYER: dict[type, Any] = {SGD: SGD, Adam: Adam, torch.optim.AdamW: torch.opti
 
 
 @torch.no_grad()
-def step_in_pieces(flat: LocalOptimizer, x: Tensor, g: Scattered) -> Tensor:
-    """Take the flat optimizer's step in place, and return x. This uses up g."""
+def step_in_pieces(flat: LocalOptimizer, x: Tensor, g: Scattered, *, forgets: bool = False) -> Tensor:
+    """Take the flat optimizer's step in place, and return x. This uses up g. If it `forgets`, its state stays."""
     if flat.clip_norm is not None:
         # The bits of a norm depend on the layout, so it needs the gradient in one vector. x lends its memory.
         _swap(x, g.tensors)
@@ -35,7 +35,7 @@ def step_in_pieces(flat: LocalOptimizer, x: Tensor, g: Scattered) -> Tensor:
         _swap(x, g.tensors)
         for part in g.tensors:
             part.mul_(factor)
-    flat.descend_in_pieces(x, g)
+    flat.descend_in_pieces(x, g, forgets=forgets)
     g.tensors = ()  # its handle lives until the method's next await
     return x
 

@@ -13,7 +13,7 @@ from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.algorithms.compression.scattered import Scattered
 from distsgd.algorithms.topology import Graph
-from distsgd.algorithms.worker import Group, Vector
+from distsgd.algorithms.worker import Group, Handle, LateStep, Vector
 from distsgd.core.accounting import all_reduce_bytes
 from distsgd.core.clock import TrainingClock
 from distsgd.core.elastic.buckets import SurvivingBuckets
@@ -175,6 +175,15 @@ class ProcessWorker(RealWorker):
         if isinstance(g, Scattered):
             return step_in_pieces(self.optimizer, x, g)
         return super().descend(x, g, prepared)
+
+    def descend_ahead(self, x: Vector, g: Vector) -> Vector:
+        if isinstance(g, Scattered):
+            return step_in_pieces(self.optimizer, x, g, forgets=True)
+        return super().descend_ahead(x, g)
+
+    def postpone(self, g: Vector) -> Handle[LateStep] | None:
+        """Only a compression can read the gradient where it lies."""
+        return super().postpone(g[:] if self.compression is None else g)
 
     def _note_backward_done(self, _: Tensor) -> None:
         self._backward_done = None if self._reducer is None else self.clock.mark()

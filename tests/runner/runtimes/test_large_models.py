@@ -59,6 +59,7 @@ def test_steps_in_pieces_have_the_bits_of_whole_steps():
         "algorithm=local_sgd algorithm.momentum=reset optimizer=adamw optimizer.clip_norm=0.1 problem.accumulate=2",
         *(f"compression={name} optimizer=adamw_matrices" for name in ("int8", "top_k", "power_sgd")),
         "algorithm=diloco compression=int8",
+        "algorithm=step_ahead compression=none optimizer=adamw_matrices optimizer.clip_norm=0.1",
         "algorithm=streaming_diloco algorithm.fragments=1",
         "algorithm=local_sgd nodes=1 gpus_per_node=2 algorithm.worker=node",
     ]
