@@ -7,9 +7,10 @@ from typing import Any
 
 from torch import Tensor
 from torch.optim import Optimizer
-from torch.utils._pytree import tree_map_only
+from torch.utils._pytree import tree_leaves, tree_map_only
 
 SCHEDULED = "lr", "weight_decay", "momentum", "betas"  # what schedulers change
+STRUCTURE = "state", "param_groups", "params"  # of an optimizer, and of its groups
 Groups = Sequence[dict[str, Any]]
 
 
@@ -36,21 +37,31 @@ def using_rates(groups: Groups, rates: Sequence[float]) -> Iterator[None]:
 def forgetting(optimizer: Optimizer, parameters: Iterable[Tensor] | None = None) -> Iterator[None]:
     """Enclose a step that changes only the weights. It works on copies of the state of all or of these parameters."""
     given = [each for group in optimizer.param_groups for each in group["params"]] if parameters is None else parameters
-    states = {each: optimizer.state.get(each) for each in given}
+    common = [key for key in optimizer.state if not isinstance(key, Tensor)]  # MADGRAD keeps its counter there
+    states = {each: optimizer.state.get(each) for each in (*given, *common)}
     with ExitStack() as stack:
         for inside in _optimizers_in(optimizer):
             stack.enter_context(forgetting(inside))
         for attributes in (vars(optimizer), *optimizer.param_groups):  # they may hold counters and statistics
             stack.callback(_replace_content, attributes, dict(attributes))
-            attributes.update({key: value.clone() for key, value in attributes.items() if type(value) is Tensor})
+            attributes.update({key: _with_copies(value) for key, value in attributes.items() if key not in STRUCTURE})
         stack.callback(_put_back, optimizer, states)
         optimizer.state.update({each: _copied(state) for each, state in states.items() if state is not None})
         yield
 
 
 def _optimizers_in(optimizer: Optimizer) -> list[Optimizer]:
-    values = (each for value in vars(optimizer).values() for each in (value if type(value) is list else [value]))
-    return [each for each in values if isinstance(each, Optimizer)]
+    values = tree_leaves([value for key, value in vars(optimizer).items() if key not in STRUCTURE])
+    return [*{id(each): each for each in values if isinstance(each, Optimizer)}.values()]
+
+
+def _with_copies(value: Any) -> Any:
+    """Copy plain containers, and the tensors in them that are not parameters."""
+    if type(value) is dict:
+        return {key: _with_copies(each) for key, each in value.items()}
+    if type(value) in (list, tuple):
+        return type(value)(map(_with_copies, value))
+    return value.clone() if type(value) is Tensor and not value.requires_grad else value
 
 
 def _replace_content(target: dict[str, Any], content: dict[str, Any]) -> None:
@@ -59,7 +70,9 @@ def _replace_content(target: dict[str, Any], content: dict[str, Any]) -> None:
         del target[key]
 
 
-def _put_back(optimizer: Optimizer, states: dict[Tensor, Any]) -> None:
+def _put_back(optimizer: Optimizer, states: dict[Any, Any]) -> None:
+    for key in [key for key in optimizer.state if not isinstance(key, Tensor) and key not in states]:
+        del optimizer.state[key]
     for parameter, state in states.items():
         if state is None:
             optimizer.state.pop(parameter, None)
@@ -68,7 +81,9 @@ def _put_back(optimizer: Optimizer, states: dict[Tensor, Any]) -> None:
 
 
 def _copied(state: Any) -> Any:
-    if all(isinstance(each, Tensor | int | float | None) for each in state.values()):
+    if isinstance(state, Tensor):
+        return state.clone()
+    if isinstance(state, dict) and all(isinstance(each, Tensor | int | float | None) for each in state.values()):
         return tree_map_only(Tensor, lambda each: each.clone(), state)
     return copy.deepcopy(state)
 

@@ -71,6 +71,7 @@ class Agreed:
     next_deal: int = 0  # the step, if they step ahead
     last_deal: int = 0
     swings: Swings = field(default_factory=Swings)
+    edits_weights: bool = False  # as far as `step_ahead` has seen
 
     def __post_init__(self) -> None:
         self.inexact = self.inexact or (0 if self.was_exact else int(Inexact.UNRECORDED))

@@ -343,9 +343,11 @@ class Split:
         if attempt and of in attempt.totals and self.is_alone and len(attempt.parts) > 1:  # it adds the late samples
             return attempt.totals[of]
         own = inside(self._stepper, counts)
+        if attempt and of != "batches":
+            attempt.tokens = own[0]
         if not self._shares_gradients:
-            if attempt and of != "batches":
-                attempt.tokens = own[0]
+            if self._is_checked:  # the first machine has all samples, and the others repeat one of its passes
+                return added_up(poll(self._stepper, own))
             return [each / (work.fraction or 1) for each in own]
         if self.orders.are_given and self._is_checked:
             return self.orders.of_first(of, own)

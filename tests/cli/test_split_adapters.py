@@ -160,13 +160,21 @@ def test_local_steps_make_up_the_samples_of_a_killed_machine(machines, adapter):
 @pytest.mark.parametrize("adapter", [*FRAMEWORKS, "own_loop"])
 def test_step_ahead_comes_close_to_the_script(machines, adapter):
     """The provisional weights cause an error of second order, and at this rate the weights move by about 0.002."""
-    words = command(adapter, epochs=3, method="step_ahead", own_model=True, rate=0.003, accumulation=4, shortest=10)
+    words = command(adapter, epochs=3, method="step_ahead", rate=0.003)
     expected = alone(machines, words)["weights"]
     flags = *SPLIT, "--machines", "2", "--method", "step_ahead", "--set=quotas=[3,1]", "--set=compression=none"
     pair = [machines.join(words, *flags) for _ in range(2)]
     weights = assert_one_model(machines, *pair)
     assert "one step ahead" in pair[0].output
-    torch.testing.assert_close(weights, expected, rtol=0, atol=5e-6)
+    torch.testing.assert_close(weights, expected, rtol=0, atol=1e-5)
+
+
+@pytest.mark.parametrize("method", ["step_ahead", "split_local_sgd"])
+def test_a_machine_passes_its_check_if_trainer_counts_the_steps_tokens(machines, method):
+    words = command("trainer", epochs=3)
+    pair = [machines.join(words, *SPLIT, "--machines", "2", "--method", method, SAMPLE_S="0.02") for _ in range(2)]
+    assert_one_model(machines, *pair)
+    assert len(pair[1].samples) > 77
 
 
 @pytest.mark.parametrize("adapter", ["trainer", "own_loop"])

@@ -18,20 +18,21 @@ LONGEST = 0.3
 
 
 class Counting(torch.optim.Optimizer):
-    """It keeps a counter in its group, and a statistic of all parameters in an attribute."""
+    """It keeps a counter in its group and one in its state, and a statistic of all parameters in a list."""
 
     def __init__(self, parameters):
         super().__init__(parameters, {"lr": 0.05, "count": 0})
-        self.squares = torch.ones((), dtype=torch.float64)
+        self.squares = [torch.ones((), dtype=torch.float64)]
 
     @torch.no_grad()
     def step(self, closure=None):
         [group] = self.param_groups
         group["count"] += 1
         used = [each for each in group["params"] if each.grad is not None]
-        self.squares += sum(each.grad.square().sum() for each in used)
+        self.state["k"] = self.state.get("k", 0) + 1
+        self.squares[0] += sum(each.grad.square().sum() for each in used)
         for each in used:
-            each -= group["lr"] * each.grad * (group["count"] / self.squares).sqrt()
+            each -= group["lr"] * each.grad * ((group["count"] + self.state["k"]) / self.squares[0]).sqrt()
 
 
 def two_groups(model):
@@ -78,7 +79,7 @@ def by_formula(make, absent=()):
             backward(model, step, rank)
             own = [each.grad for each in model.parameters()]
             ahead[rank], twin = copy.deepcopy((true, optimizer))
-            vars(twin).update({"squares": optimizer.squares.clone()} if isinstance(twin, Counting) else {})
+            vars(twin).update({"squares": copy.deepcopy(optimizer.squares)} if isinstance(twin, Counting) else {})
             if (step, rank) not in absent:
                 gradients[rank] = own
                 step_of(ahead[rank], twin, [own])
@@ -94,7 +95,8 @@ def train(model, optimizer, steps, absent=()):
             optimizer.skip()
         else:
             backward(model, step, dist.get_rank())
-            clip_grad_norm_(model.parameters(), LONGEST)
+            for longest in (2 * LONGEST, LONGEST, torch.inf)[: 2 + step % 2]:
+                clip_grad_norm_(model.parameters(), longest)
             optimizer.step()
         optimizer.zero_grad()
         schedule(optimizer, step)

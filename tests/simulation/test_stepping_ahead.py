@@ -32,17 +32,17 @@ class Watched(Run):
         self.seen[participant.completed_steps].add(checksum(split.parameters[0].detach()))
 
 
-class Clamping(Run):
-    """Its script limits a weight after each step."""
-
-    def after_step(self, participant, split, sleep):
-        split.parameters[0].data[0] = 5
-
-
 class WithAdam(Run):
     def _model(self):
         weights, _ = super()._model()
         return weights, torch.optim.Adam([weights], 0.01)
+
+
+class Clamping(WithAdam):
+    """Its script limits a weight after each step."""
+
+    def after_step(self, participant, split, sleep):
+        split.parameters[0].data[0] = 5
 
 
 class Overshooting(Run):
@@ -85,7 +85,8 @@ def test_a_link_that_is_nearly_full_is_hidden(workers, slower, least):
 @pytest.mark.slow
 def test_what_the_script_changes_between_steps_reaches_the_true_weights():
     run = Clamping(replace(AHEAD, steps=12))
-    assert run.weights[0] == pytest.approx(5, abs=0.01)
+    assert "EDITS ITS WEIGHTS" in run.log
+    assert run.weights[0] == pytest.approx(5, abs=0.02)
 
 
 @pytest.mark.slow
@@ -120,8 +121,9 @@ def test_auto_takes_the_most_bits_that_the_link_hides(kind, bits, choice):
 
 
 @pytest.mark.slow
-def test_auto_leaves_it_if_the_provisional_steps_overshoot():
-    run = Overshooting(replace(AUTO, bandwidth=carrying(6)))
+@pytest.mark.parametrize(("kind", "why"), [(Overshooting, "step_ahead is UNSTABLE"), (Clamping, "EDITS ITS WEIGHTS")])
+def test_auto_leaves_it_if_it_does_not_suit_the_script(kind, why):
+    run = kind(replace(AUTO, bandwidth=carrying(6)))
     chosen = [line.partition("It chose ")[2].split()[0] for line in run.log.splitlines() if "It chose" in line]
-    assert "step_ahead is UNSTABLE" in run.log, run.log
+    assert why in run.log, run.log
     assert (chosen[0], chosen[-1]) == ("step_ahead", "split_local_sgd"), run.log

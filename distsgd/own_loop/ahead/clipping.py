@@ -19,8 +19,8 @@ from distsgd.own_loop.diagnosis.warning import warn
 CHECKED_STEPS = 3  # in which the norm is computed again. Reading it waits for a GPU
 TOLERANCE = 0.02  # a norm may have been rounded to bfloat16
 OWN_CLIPPING = (
-    "the script clips by another norm, clips twice in a step, or changes the gradient after clipping. So each worker "
-    "clips its own gradient instead of the mean, which makes shorter steps"
+    "the script clips by another norm, or changes the gradient after clipping. So each worker clips its own gradient "
+    "instead of the mean, which makes shorter steps"
 )
 _WATCHING: "weakref.WeakSet[Clipping]" = weakref.WeakSet()
 
@@ -53,13 +53,11 @@ class Clipping:
         _WATCHING.discard(self)
 
     def postpones(self, parameters: Iterable[Tensor], clip: Clip) -> bool:
-        """Return False if the call must be carried out now."""
+        """Return False if the call must be carried out now. Of several in one step, the smallest limit counts."""
         if {each for each in parameters if each.grad is not None} != {*_with_gradients(self.parameters)}:
             return False
-        if self._clip.norm is not None and self._checked < CHECKED_STEPS:
-            self._give_up()
-            return False
-        self._clip = clip
+        if clip.longest < math.inf:  # otherwise the script only wants the norm
+            self._clip = Clip(min(clip.longest, self._clip.longest), clip.norm)
         return True
 
     def take(self, is_empty: bool) -> Clip:
@@ -70,7 +68,8 @@ class Clipping:
             return Clip()
         self._checked += 1
         if self._checked <= CHECKED_STEPS and not _are_close(clip.norm, _norm_of(self.parameters)):
-            self._give_up()
+            self.end()
+            warn(OWN_CLIPPING)
             clip.apply(self.parameters)
             return Clip()
         return clip
@@ -78,11 +77,6 @@ class Clipping:
     def forget(self) -> None:
         """Note that the step's gradients were dropped."""
         self._clip = Clip()
-
-    def _give_up(self) -> None:
-        self.end()
-        self.forget()
-        warn(OWN_CLIPPING)
 
 
 def _with_gradients(parameters: Iterable[Tensor]) -> list[Tensor]:

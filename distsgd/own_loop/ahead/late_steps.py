@@ -1,6 +1,6 @@
 """`LateSteps`: the worker's `postpone`, `descend_late` and `descend_ahead`, with the user's optimizers."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Protocol, cast
 
@@ -15,10 +15,10 @@ from distsgd.core.late_steps import rates_of, using_rates
 from distsgd.core.real.driver import Request
 from distsgd.core.real.worker import RealWorker
 from distsgd.core.torch_shortcuts import shares_memory
-from distsgd.own_loop.ahead.clipping import CHECKED_STEPS, Clip, Clipping
+from distsgd.own_loop.ahead.clipping import Clip, Clipping
+from distsgd.own_loop.ahead.habits import Habits
 from distsgd.own_loop.ahead.header import Header, as_bits, late_step
 from distsgd.own_loop.ahead.provisional import Provisional, only_gradients
-from distsgd.own_loop.script.fingerprints import fingerprint
 from distsgd.own_loop.script.flat_model import is_sharded, local, reshard
 from distsgd.own_loop.script.inner import Inner
 
@@ -42,13 +42,12 @@ class LateSteps:
         self.inner = inner
         self.flat = inner.flat
         self.clipping = Clipping(inner.flat.parameters)
+        self.habits = Habits(inner.flat)
         self.notes: Notes | None = None
         self.tokens: float | None = None  # in this worker's next gradient. They weigh it better than its quota
         self.waits = False
         self._clip = Clip()  # of this step
         self._due: Provisional | None = None
-        self._marks: list[int] = []  # of its gradients, in the first steps
-        self._postponed = 0
 
     @property
     def is_due(self) -> bool:
@@ -59,6 +58,7 @@ class LateSteps:
         """`start` begins the mean of a vector."""
         worker = self.worker
         is_empty = self.inner.is_empty
+        self.habits.check_weights()
         used = [not is_empty and each.grad is not None for each in self.flat.parameters]
         self._clip = self.clipping.take(is_empty)
         if len({*worker.absent, worker.rank}) == worker.size:
@@ -96,7 +96,7 @@ class LateSteps:
 
     def descend_late(self, x: Vector, step: LateStep) -> Vector:
         flat = self.flat
-        self._due = None
+        self.drop()
         if self.notes:
             self.notes.read(step.terms["step"], step.terms["notes"])
         self.inner.show_for_step(x)
@@ -117,9 +117,11 @@ class LateSteps:
         inner.show_for_step(x)
         if not inner.is_empty:
             self._step_private_parameters()
-            self._due = Provisional([each.grad for each in self.flat.parameters], rates_of(inner.groups), self._clip)
-            self._postponed += 1
-            self._marks = self._marks_of(self._due.gradients)
+            gradients = [each.grad for each in self.flat.parameters]
+            if self.waits and self.habits.clears_in_place:
+                gradients = [None if each is None else each.clone() for each in gradients]
+            self._due = Provisional(gradients, rates_of(inner.groups), self._clip)
+            self.habits.begin(gradients if self.waits else ())
         if not self.waits:
             self.catch_up()
         return self.flat.lend()
@@ -129,21 +131,17 @@ class LateSteps:
         if (due := self._due) is None:
             return
         self._due = None
-        if self._marks_of(due.gradients) != self._marks:  # the script clears its gradients in place
-            self.waits = False
-            return
+        self.habits.check_weights()
         if is_sharded(self.flat.parameters[0]):
             reshard(self.flat.model)
-        due.take(self.inner)
+        if self.habits.are_intact(due.gradients):
+            due.take(self.inner)
+        self.habits.note_weights()
 
     def drop(self) -> None:
-        """Forget a provisional step that is due."""
+        """Forget a provisional step that is due, because the model gets other weights."""
         self._due = None
-
-    def _marks_of(self, gradients: Sequence[Tensor | None]) -> list[int]:
-        """Reading them waits for a GPU, so only the first steps have any."""
-        is_checked = self.waits and self._postponed <= CHECKED_STEPS
-        return [fingerprint(local(each)) for each in gradients if is_checked and each is not None]
+        self.habits.forget_weights()
 
     def _step_private_parameters(self) -> None:
         """Those that each worker keeps to itself take their step at once."""

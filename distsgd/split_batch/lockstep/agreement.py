@@ -201,6 +201,7 @@ class Lockstep:
         before_s = dealer.agreed.chosen_for_s
         now_s = Deal.best(dealer.machines, dealer.step).seconds()
         if not before_s / DRIFT < now_s < before_s * DRIFT or (len(dealer.machines) == 1 and chooser.progress.link):
-            choice.choose(chooser, dealer.machines, dealer.step, not before_s, dealer.agreed.swings.were_too_large)
+            avoids_ahead = dealer.agreed.swings.were_too_large or dealer.agreed.edits_weights
+            choice.choose(chooser, dealer.machines, dealer.step, are_new=not before_s, avoids_ahead=avoids_ahead)
             dealer.agreed.chosen_for_s = now_s
             dealer.chosen_for = {each.rank for each in dealer.machines}

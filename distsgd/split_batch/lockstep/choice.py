@@ -77,11 +77,10 @@ def _ahead(computing_s: float, facts: Facts) -> Iterator[Way]:
     yield from [each for each in found if each.step_s == computing_s][:1] or found
 
 
-def choose(chooser: Chooser, machines: Sequence[Machine], step: Step, are_new: bool, has_swung: bool = False) -> None:
-    """Switch to the best way. All members call this right after a mean. Only links that `are_new` are measured.
-
-    A training that `has_swung` never steps ahead again.
-    """
+def choose(
+    chooser: Chooser, machines: Sequence[Machine], step: Step, are_new: bool, avoids_ahead: bool = False
+) -> None:
+    """Switch to the best way. All members call this right after a mean. Only links that `are_new` are measured."""
     stepper = chooser.stepper
     worker = stepper.worker
     computing_s = Deal.best(machines, step).seconds()
@@ -99,7 +98,7 @@ def choose(chooser: Chooser, machines: Sequence[Machine], step: Step, are_new: b
     facts = replace(facts, codec_s=codec_s)
     is_local = not stepper.method.shares_weights  # then the optimizers differ, so there is no way back
     found = {each.choice: each for each in ways(machines, step, facts) if each.choice.period or not is_local}
-    found = {choice: each for choice, each in found.items() if not (has_swung and choice.bits)}
+    found = {choice: each for choice, each in found.items() if not (avoids_ahead and choice.bits)}
     free = measuring.with_memory(facts, worker).free_sizes + more_memory(chooser.progress.running)
     if not (allowed := chooser.allowed(each for each in found if more_memory(each) <= free)):
         return

@@ -45,11 +45,12 @@ class Notes:
         self._sample_s = dealer.speed.cut_s
 
     def write(self, gradient: Sliced) -> list[float]:
-        """Return this machine's note."""
+        """Return this machine's note: whether it asks for a deal, whether its script edits weights, and a sketch."""
         transport = self.dealer.stepper.reduction.transport
         assert transport is not None
         is_new = self.dealer.life != transport.membership.name
-        return transport.local.of_first([float(is_new or self._has_changed()), *sketch_of(gradient)])
+        flags = is_new or self._has_changed(), self._worker.late.habits.edits_weights
+        return transport.local.of_first([*map(float, flags), *sketch_of(gradient)])
 
     def _has_changed(self) -> bool:
         dealer = self.dealer
@@ -65,10 +66,13 @@ class Notes:
         agreed = self.dealer.agreed
         agreed.debts.note_arrival(step - 1, notes)
         was_stable = not agreed.swings.were_too_large
-        agreed.swings.note({rank: each[1:] for rank, each in notes.items()})
+        has_new_edits = not agreed.edits_weights and any(each[1:2] == [1] for each in notes.values())
+        agreed.edits_weights |= has_new_edits
+        agreed.swings.note({rank: each[2:] for rank, each in notes.items()})
         is_unstable = was_stable and agreed.swings.were_too_large
         if is_unstable:
             say(self.dealer.stepper, messages.UNSTABLE + messages.NAME_ANOTHER * (self.dealer.chooser is None))
+        if must_choose := is_unstable or has_new_edits:
             agreed.chosen_for_s = 0.0
-        if is_unstable or {*notes} != {*agreed.arrivals} or any(each[:1] == [1] for each in notes.values()):
+        if must_choose or {*notes} != {*agreed.arrivals} or any(each[:1] == [1] for each in notes.values()):
             agreed.next_deal = min(agreed.next_deal, step + 1)
