@@ -186,11 +186,15 @@ class Comparison:
         return Finding(True, "equal") if len(weights) == 1 else Finding(False, "differ")
 
     def files(self) -> Finding:
-        """The killed machine may lack the checkpoints of its absence, and keep those of its first life."""
+        """The killed machine may lack the checkpoints of its absence, or say that it withholds them.
+
+        It may keep those of its first life.
+        """
         expected = self.reference.files.keys()
         first = self.survivor.files
         second = self.killed.files
         missed = {name for name in expected if _step_of(name) in range(len(self.before), self.returned_at + 1)}
+        missed |= {name for name in expected if name.rpartition("/")[2] in self.killed.output.withheld.split(", ")}
         old = {name for name in second if _step_of(name) in range(len(self.before))}
         models = {name for name in first.keys() & second.keys() if first[name] is not None}
         problems = {

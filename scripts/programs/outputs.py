@@ -22,6 +22,7 @@ OWN_LINE = re.compile(r"distsgd[: ].*")  # it may follow a progress bar
 PARTIAL = re.compile(r"distsgd: these values of the script have covered only this machine's samples: (.+)")
 INEXACT = re.compile(r"distsgd: the training is not exact: .*?, because (.+)")
 WHOLE = re.compile(r"distsgd: .*keeps each batch whole, because (.+?)\. --set")
+WITHHELD = re.compile(r"distsgd: after a replay .* So they stay in \S+: (.+)")
 ONE_WORKS = "one machine does all the work"
 
 Numbers = dict[str, list[float]]  # by name, in their order
@@ -35,11 +36,13 @@ class Output:
     partial: str = ""  # the values that cover only this machine's samples
     inexact: str = ""  # why the training is not exact
     no_help: str = ""  # why one machine does all the work
+    withheld: str = ""  # the files that may be false, and so were not put in place
 
 
 def output_of(printed: str, logged: Numbers) -> Output:
-    partial, inexact, whole = (next(iter(each.findall(printed)), "") for each in (PARTIAL, INEXACT, WHOLE))
-    return Output(numbers_in_text(printed) | logged, partial, inexact, whole if ONE_WORKS in printed else "")
+    found = (next(iter(each.findall(printed)), "") for each in (PARTIAL, INEXACT, WHOLE, WITHHELD))
+    partial, inexact, whole, withheld = found
+    return Output(numbers_in_text(printed) | logged, partial, inexact, whole if ONE_WORKS in printed else "", withheld)
 
 
 def numbers_in_text(text: str) -> Numbers:

@@ -105,6 +105,7 @@ class Process:
         """Return whether training goes on."""
         shared = [checksum(each) for each in shared_part(self.case.method, state) if each is not None]
         row = {"step": step, "start": self.start, "x": checksum(x), "norm": float(x.norm()), "shared": shared}
+        row["true_steps"] = step - (self.case.method == "step_ahead" and state.theta is not None)
         with (self.folder / f"{name}-{self.rank}.jsonl").open("a") as file:
             print(json.dumps(row), file=file)
         self.noted[self.rank] = reached = step * (name == "elastic")
@@ -282,7 +283,7 @@ def test_survivors_share_one_state_whenever_a_process_dies(case, tmp_path):
         for row, following in itertools.pairwise([*rows, rows[-1]]):
             if row["start"] == following["start"]:  # a victim may have ended a mean that the others took again
                 shard = rank % case.size if case.inside == "fsdp" else 0
-                assert states.setdefault((row["step"], shard), row["shared"]) == row["shared"], (rank, row)
+                assert states.setdefault((row["true_steps"], shard), row["shared"]) == row["shared"], (rank, row)
                 assert states.setdefault((row["step"], shard, rank // case.size), row["x"]) == row["x"], (rank, row)
                 assert row["norm"] < 100
     if case.source == "loop":

@@ -5,7 +5,6 @@ It sees the optimizers of `torch.optim`, and loaders with numbered samples.
 """
 
 import atexit
-import importlib.machinery
 import json
 import os
 import signal
@@ -165,7 +164,8 @@ class Finder:
     """An import hook that starts the recording once the program has imported torch."""
 
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
-        spec = importlib.machinery.PathFinder.find_spec(name, path, target) if name == "torch" else None
+        later = sys.meta_path[sys.meta_path.index(self) + 1 :]  # distsgd's hook must see torch too
+        spec: Any = next(filter(None, (each.find_spec(name, path, target) for each in later if name == "torch")), None)
         if spec is not None:
             call_after(spec.loader, "exec_module", record)
         return spec
