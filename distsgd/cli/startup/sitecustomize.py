@@ -43,7 +43,8 @@ class Finder:
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
         if name not in WATCHED and name not in MUTED:
             return None
-        others = (each.find_spec(name, path, target) for each in sys.meta_path if each is not self)
+        later = sys.meta_path[sys.meta_path.index(self) + 1 :]  # an earlier finder may be the one that asks
+        others = (each.find_spec(name, path, target) for each in later)
         spec: Any = next(filter(None, others), None)
         if spec is not None and isinstance(spec.loader, importlib.machinery.SourceFileLoader):
             vars(spec.loader)["exec_module"] = functools.partial(execute_and_adapt, spec.loader.exec_module)
