@@ -194,7 +194,8 @@ class Comparison:
         first = self.survivor.files
         second = self.killed.files
         missed = {name for name in expected if _step_of(name) in range(len(self.before), self.returned_at + 1)}
-        missed |= {name for name in expected if name.rpartition("/")[2] in self.killed.output.withheld.split(", ")}
+        withheld = tuple(f"/{each}" for each in self.killed.output.withheld.split(", ") if each)
+        missed |= {name for name in expected if f"/{name}".endswith(withheld)}
         old = {name for name in second if _step_of(name) in range(len(self.before))}
         models = {name for name in first.keys() & second.keys() if first[name] is not None}
         problems = {

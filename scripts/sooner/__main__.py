@@ -36,12 +36,10 @@ def runs(steps: int, step_s: float) -> Iterator[Run]:
     yield from (Run("start", steps, step_s, link, machines=4) for link in (fastest, middle))
     yield Run("start", steps, step_s, fastest, job="full")
     yield Run("local steps", steps, step_s, middle)
-    yield Run("allreduce", steps, step_s, fastest)
     yield Run("grow", steps, step_s, middle)
-    yield Run("ddp", steps, step_s, fastest)
-    yield from (Run("ddp", steps, step_s, link, timed_steps=6) for link in (middle, slowest))
-    yield from (Run("ddp", steps, step_s, link, 3, 6) for link in LINKS)
-    yield from (Run("ddp", steps, step_s, link, 1, 6, machines=4) for link in (fastest, middle))
+    for slower, machines in ((1, 2), (3, 2), (1, 4)):
+        timed_steps = {fastest: 12, middle: 6} | ({slowest: 4} if machines == 2 else {})
+        yield from (Run("ddp", steps, step_s, link, slower, timed, machines) for link, timed in timed_steps.items())
     yield Run("ddp", steps, step_s, fastest, 1, 4, job="full")
 
 

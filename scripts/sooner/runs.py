@@ -26,7 +26,6 @@ HELD_OUT = 512
 LINKS = {"1 Gbit/s": (1e9, 0.001), "100 Mbit/s, 60 ms": (100e6, 0.06), "20 Mbit/s, 60 ms": (20e6, 0.06)}
 BY_HAND = {  # flags for `start`, in place of "auto"
     "local steps": "--method split_local_sgd --set compression=int8",
-    "allreduce": "--method allreduce",
 }
 RATE = 5e-4
 ALONE = {"alone": RATE, "alone again": RATE + 1e-7}  # this shows whether the loss depends on rounding

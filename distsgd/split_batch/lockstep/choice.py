@@ -40,7 +40,7 @@ class Way(NamedTuple):
 def more_memory(choice: Choice) -> float:
     """Return the model sizes that it needs beyond a step alone, as in docs/compatibility.md."""
     if choice.bits:
-        return 3.0
+        return 2 + choice.bits / 4
     return 5.2 if choice.overlap else 3.2 if choice.period else 1.5 if choice.compression else 0.0
 
 
