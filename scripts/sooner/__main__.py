@@ -7,7 +7,7 @@ command continues with the runs that are missing there.
 
 The link is scaled so that a transfer takes as many steps as with 42M trained parameters and 10.5 s per step.
 One row has a full fine-tuning's 764M and 4.1 s instead. DDP divides the script's batch, as `start` does.
-The time counts from the first step to the saved model. All machines are there from the start.
+The time counts from the first pass to the saved model. All machines are there from the start.
 """
 
 import argparse

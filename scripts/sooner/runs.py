@@ -69,7 +69,7 @@ def prepare(folder: Path) -> None:
 
 
 def measure(run: Run, inputs: Path, folder: Path) -> dict[str, Any]:
-    """Return the seconds from the first step to the first machine's saved model, and its held-out loss."""
+    """Return the seconds from the first pass to the first machine's saved model, and its held-out loss."""
     bits_per_s, round_trip_s = LINKS[run.link]
     real_trained, real_step_s = JOBS[run.job]
     faster = real_step_s / (run.step_s or real_step_s)

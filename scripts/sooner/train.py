@@ -2,7 +2,7 @@
 
 FOLDER has the model and the data. A sleep fills the computing time up to SECONDS for each sample.
 A step has so many BATCHES of two samples in each process.
-The file `times` gets the start of the first step and the end of each. `end.json` tells when the model was saved.
+The file `times` gets the start of the first pass and the end of each step. `end.json` says when the model was saved.
 """
 
 import json
@@ -18,10 +18,17 @@ from transformers import AutoModelForCausalLM, AutoTokenizer, TrainerCallback, s
 from trl import SFTConfig, SFTTrainer
 
 
+def note_time(step: int) -> None:
+    with Path("times").open("a") as file:
+        print(step, time.time(), file=file)
+
+
 class PacedTrainer(SFTTrainer):  # type: ignore[misc]
     """A trainer with the speed of a slower device. It takes a backward pass to need as long as its forward pass."""
 
     def compute_loss(self, model: Any, inputs: Any, *arguments: Any, **options: Any) -> Any:
+        if not Path("times").exists():
+            note_time(0)
         begun_s = time.monotonic()
         begun_cpu_s = time.thread_time()
         loss = super().compute_loss(model, inputs, *arguments, **options)
@@ -34,10 +41,7 @@ class Times(TrainerCallback):
     """The writer of the file `times`."""
 
     def on_step_end(self, args: Any, state: Any, *_: Any, **__: Any) -> None:
-        with Path("times").open("a") as file:
-            print(state.global_step, time.time(), file=file)
-
-    on_train_begin = on_step_end
+        note_time(state.global_step)
 
 
 def main() -> None:

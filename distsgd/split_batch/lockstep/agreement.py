@@ -58,10 +58,10 @@ class Lockstep:
 
     def deal(self, is_repeat: bool = False) -> str | None:
         """Return why this machine gets no work. The repeat of a step keeps all machines, and the method."""
-        if was_ahead := self.stepper.method.steps_ahead:
+        if self.stepper.method.steps_ahead:
             self._notes.before_deal()
         why = self._deal(is_repeat)
-        self._notes.after_deal(was_ahead)
+        self._notes.after_deal()
         return why
 
     def _deal(self, is_repeat: bool) -> str | None:
@@ -85,12 +85,14 @@ class Lockstep:
         if why := reasons.get(self.stepper.worker.rank):
             return why
         dealer.machines = machines = [each for each in machines if each.rank not in reasons]
-        if self._must_check(reports):
+        must_check = self._must_check(reports)
+        are_timed = [each.whole_s > 0 for each in reports.values()]
+        if dealer.chooser and not is_repeat and (all(are_timed) if must_check else any(are_timed)):
+            self._choose(dealer.chooser)  # first, because the link may need long for the check's whole gradient
+        if must_check:
             agreed.deal = checking_deal(machines, dealer.safe(dealer.step), dealer.options.is_free)
             dealer.changes += 1
             return None
-        if dealer.chooser and not is_repeat and any(each.whole_s for each in reports.values()):
-            self._choose(dealer.chooser)
         step = dealer.step._replace(turns=dealer.rounds[0])
         best = Deal.best(machines, dealer.safe(step))
         old = agreed.deal

@@ -11,10 +11,10 @@ from distsgd.split_batch import messages
 from distsgd.split_batch.dealer import Dealer
 from distsgd.split_batch.lockstep.swings import sketch_of
 
-FEWEST_STEPS = 8  # between two deals of the same members, and
+FEWEST_STEPS = 8  # between two deals of the same members. Each waits for a gradient
 MOST_STEPS = 256
-GROWTH = 3  # of the steps between two deals, while nothing changes
-CHANGE = 1.15  # of a machine's speed, or of its steps' time, for which it asks for a deal
+CHANGE = 1.1  # of a machine's speed, for which it asks for a deal, and
+SLOWER = 1.3  # of its steps' time
 
 
 class Notes:
@@ -35,12 +35,13 @@ class Notes:
         self.dealer.stepper.settle()
         self.dealer.agreed.debts.settle((), self._worker.step)
 
-    def after_deal(self, was_ahead: bool) -> None:
+    def after_deal(self) -> None:
+        """Unless a machine asks, the next one is for the next check, or for a machine that seems to cost time."""
         dealer = self.dealer
         agreed = dealer.agreed
         step = self._worker.step
-        is_calm = was_ahead and dealer.met_at != step and not agreed.balance.strikes
-        agreed.next_deal = step + min(max(is_calm * GROWTH * (step - agreed.last_deal), FEWEST_STEPS), MOST_STEPS)
+        check_in = agreed.checks.due_at - step if agreed.checks.due_at > step else MOST_STEPS
+        agreed.next_deal = step + (FEWEST_STEPS if agreed.balance.strikes else min(check_in, MOST_STEPS))
         agreed.last_deal = step
         self._sample_s = dealer.speed.cut_s
 
@@ -59,7 +60,9 @@ class Notes:
             return False
         sample_s = dealer.speed.cut_s
         has_other_speed = not self._sample_s / CHANGE <= sample_s <= self._sample_s * CHANGE
-        return has_other_speed or fmean(spent_s[-FEWEST_STEPS:]) > CHANGE**2 * fmean(spent_s[:FEWEST_STEPS])
+        recent_s = fmean(spent_s[-FEWEST_STEPS:])
+        is_in_vain = self._worker.rank == min(dealer.agreed.arrivals) and recent_s > dealer.alone_s
+        return has_other_speed or is_in_vain or recent_s > SLOWER * fmean(spent_s[:FEWEST_STEPS])
 
     def read(self, step: int, notes: dict[int, list[float]]) -> None:
         """Take the notes of the machines whose gradients of this step have arrived."""
