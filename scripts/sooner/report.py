@@ -15,7 +15,7 @@ SETUPS = {  # by the number of machines, the slowness of the second, and the job
     (2, 1, "LoRA"): "two equal machines",
     (2, 3, "LoRA"): "the second is 3 times slower",
     (4, 1, "LoRA"): "four equal machines",
-    (2, 1, "full"): "two equal machines, full fine-tuning",
+    (2, 1, "full"): "two machines, full fine-tuning",
 }
 
 
@@ -59,6 +59,7 @@ def draw(races: pd.DataFrame, path: Path) -> None:
             axes.bar_label(bars, fmt="%.2f", fontsize=8, bbox=BACKING, padding=1)
         axes.axhline(1, color="black", linewidth=0.8, linestyle=":", zorder=0)
         axes.set_title(setup.replace(", ", ",\n"), fontsize=10)
+        axes.margins(y=0.08)
         axes.set_xlim(-0.7, len(links) - 0.3)
         axes.set_xticks(range(len(links)), [each.replace(", ", "\n") for each in links], fontsize=9)
         axes.spines[["top", "right"]].set_visible(False)
