@@ -142,10 +142,11 @@ def test_in_batch_negatives_get_whole_steps(machines, adapter):
 
 
 @pytest.mark.parametrize("adapter", ["trainer", "own_loop"])
-def test_local_steps_make_up_the_samples_of_a_killed_machine(machines, adapter):
-    words = command(adapter, epochs=10, method="split_local_sgd", own_model=True)
-    settings = "quotas=[1,1]", "period=4", "overlap=2", "compression=int8"
-    flags = *SPLIT, "--machines", "2", "--method", "split_local_sgd", *(f"--set={each}" for each in settings)
+@pytest.mark.parametrize("method", ["split_local_sgd", "step_ahead"])
+def test_the_samples_of_a_killed_machine_are_made_up(machines, adapter, method):
+    words = command(adapter, epochs=10, method=method, own_model=True)
+    settings = "quotas=[1,1]", *("period=4", "overlap=2", "compression=int8") * (method == "split_local_sgd")
+    flags = *SPLIT, "--machines", "2", "--method", method, *(f"--set={each}" for each in settings)
     with machines.slowly():
         first, second = (machines.join(words, *flags) for _ in range(2))
         machines.until_batches(second, 30)
@@ -175,21 +176,6 @@ def test_a_machine_passes_its_check_if_trainer_counts_the_steps_tokens(machines,
     pair = [machines.join(words, *SPLIT, "--machines", "2", "--method", method, SAMPLE_S="0.02") for _ in range(2)]
     assert_one_model(machines, *pair)
     assert len(pair[1].samples) > 77
-
-
-@pytest.mark.parametrize("adapter", ["trainer", "own_loop"])
-def test_step_ahead_makes_up_the_samples_of_a_killed_machine(machines, adapter):
-    words = command(adapter, epochs=10, method="step_ahead", own_model=True)
-    flags = *SPLIT, "--machines", "2", "--method", "step_ahead", "--set=quotas=[1,1]"
-    with machines.slowly():
-        first, second = (machines.join(words, *flags) for _ in range(2))
-        machines.until_batches(second, 30)
-        second.signal_command()
-        (machines.folder / "pause").touch()
-        machines.until_said(second, "has joined")
-    assert_one_model(machines, first, second)
-    assert len(first.samples) + len(second.samples) >= 10 * 77
-    assert "ENDS WITHOUT" not in first.output
 
 
 def test_a_machine_without_work_obeys_stop_and_gets_the_final_model(machines):
