@@ -66,7 +66,10 @@ def test_both_runtimes_go_on_alike(monkeypatch):
         assert torch.equal(real[0][place], virtual[0]), option
         back = 15 + 4 + 1 + 4 * ("eager" in option)  # at the latest: when the mean after its return has ended
         assert torch.equal(real[1][place][back:], virtual[1][back:]), option
-        away = real[1][place][10] - real[0][place][10]
+        other = real[1][place]
+        if option == "step_ahead":  # an absent worker still gets the true weights, so compare with no absence
+            other = simulated(Simulation(configure(*VIRTUAL, *typed_for(option), *size), CPU), STEPS)[1]
+        away = other[10] - real[0][place][10]
         assert away.abs().max() > 0, option
 
 
