@@ -22,8 +22,8 @@ _takes_all = ContextVar("takes_all", default=False)
 Kept = list[tuple[slice, Sequence[Tensor]]]  # the messages that give a mean: each with the columns that it is for
 
 
-class Sliced(Protocol):
-    """A flat vector that is only read and written by slices. A tensor is one."""
+class Readable(Protocol):
+    """A flat vector that is only read, by slices."""
 
     @property
     def dtype(self) -> torch.dtype: ...
@@ -34,6 +34,10 @@ class Sliced(Protocol):
     def __len__(self) -> int: ...
 
     def __getitem__(self, place: slice, /) -> Tensor: ...
+
+
+class Sliced(Readable, Protocol):
+    """A flat vector that is only read and written by slices. A tensor is one."""
 
     def __setitem__(self, place: slice, values: Tensor, /) -> None: ...
 

@@ -49,22 +49,19 @@ def overwrite(x: Sliced, values: Vector) -> None:
 class EarlyChange:
     """The message of a mean in the background, in which each member sends its whole change to all others."""
 
-    def __init__(
-        self,
-        encoding: Encoding,
-        worker: Worker,
-        x: Sliced,
-        since: Vector | float,
-        *,
-        memory: Memory | None = None,
-        room: Room = Room(),  # noqa: B008 - it cannot change
-    ) -> None:
+    def __init__(self, encoding: Encoding, worker: Worker, x: Sliced, since: Vector | float) -> None:
         change, self._since, self._whole = Change(since, x), since, slice(0, len(x))
         self._like = torch.empty((), dtype=change.dtype, device=x.device).expand(len(x))  # it holds no memory
         self._coder = Coder(encoding, worker, self._like, 1)
-        if memory is not None and encoding.feedback:
-            memory[UNSENT] = self._coder.feed_back(memory.get(UNSENT), len(x), room)
-        self.payload = tuple(part[0] for part in self._coder.encoded(lambda piece: change[piece][None], self._whole))
+
+    def feed_back(self, memory: Memory, room: Room) -> None:
+        """Let the message carry what earlier ones have left out, and keep what it leaves out itself."""
+        memory[UNSENT] = self._coder.feed_back(memory.get(UNSENT), len(self._like), room)
+
+    def encoded(self, x: Sliced) -> Payload:
+        """Return the message. This object keeps neither x nor the message, so both can be freed."""
+        change = Change(self._since, x)
+        return tuple(part[0] for part in self._coder.encoded(lambda piece: change[piece][None], self._whole))
 
     def mean(self, payloads: Mapping[int, Payload]) -> Vector:
         mean = self._like.new_empty(len(self._like))

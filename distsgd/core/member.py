@@ -379,11 +379,10 @@ class Member(ABC):
         """Send the compressed change to all other members now, and average when the handle is awaited."""
         if isinstance(x, StandIn):  # a timing-only run
             return then(self.gather(self.compressed(x), group), lambda _: x)
-        memory = self.error_feedback.setdefault(GRADIENTS, {}) if self._encoding.feedback else None
-        change = EarlyChange(self._encoding, cast("Worker", self), x, since, memory=memory, room=self.memory.room)
-        gathered = self.gather(change.payload, group)
-        change.payload = ()  # the transport may have its own copy
-        return then(gathered, change.mean)
+        change = EarlyChange(self._encoding, cast("Worker", self), x, since)
+        if self._encoding.feedback:
+            change.feed_back(self.error_feedback.setdefault(GRADIENTS, {}), self.memory.room)
+        return then(self.gather(change.encoded(x), group), change.mean)
 
     def with_unsent(self, x: Vector, of: str = "") -> Vector:
         return x if (unsent := self.unsent(x, of)) is None else x - unsent

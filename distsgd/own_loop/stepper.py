@@ -241,45 +241,19 @@ class Stepper:
             request.answer(self._gradient(is_empty))
             self._advance()
 
-    def begin_step(self) -> None:
-        """Show the weights at which the coming gradient is computed, if the model has had the true ones so far."""
-        self.worker.late.clipping.forget()
-        if self.worker.late.is_due:
-            self._keep_edits()
-            self.worker.late.catch_up()
-
-    def true_weights(self) -> Vector:
-        """Return the model's weights, unless they are provisional."""
-        algorithm: Any = self.method.algorithm
-        if not self._is_ahead or self.worker.late.is_due:
-            return self.flat.read()
-        return self.worker.memory.on_device(algorithm.iterate(self.worker.state))
-
-    @property
-    def _is_ahead(self) -> bool:
-        algorithm: Any = self.method.algorithm
-        state = self.worker.state
-        return bool(self.method.steps_ahead and self.request and algorithm.iterate(state) is not algorithm.mass(state))
-
-    def _keep_edits(self) -> None:
-        """The script may have changed the true weights since the last step, as by clamping one."""
-        if self.worker.late.is_due:
-            algorithm: Any = self.method.algorithm
-            algorithm.iterate(self.worker.state).data.copy_(self.flat.read())
-
     def settle(self, stays_ahead: bool = False) -> None:
         """Wait for the gradient that a method has sent ahead, and take its true step. No other worker has to.
 
         If it `stays_ahead`, the next gradient is still computed at the provisional weights, if there are any yet.
         """
         worker = self.worker
-        if not self._is_ahead:
+        if self.request is None or worker.late.theta is None:
             return
         algorithm: Any = self.method.algorithm
         self.boundary("averaged()")
         loaded = self.flat.read().clone() if self.was_loaded else None
         stays_ahead &= hasattr(algorithm, "update_iterate") and not worker.late.waits and loaded is None
-        self._keep_edits()
+        worker.late.keep_edits()
         self._boundary = self.iterate = None
         self._vectors = []
         worker.memory.is_frozen = False

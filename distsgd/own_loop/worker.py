@@ -111,10 +111,7 @@ class LoopWorker(RealWorker):
         is_empty = len(self.inner.flat.home) == 0  # FSDP2 may leave a process no part of a small trained layer
         self.compress(Nothing() if method.compression and is_empty else method.compression, method.algorithm)
         self.use_memory(method.algorithm, offload)
-        if method.steps_ahead:
-            self.late.clipping.begin()
-        else:
-            self.late.clipping.end()
+        self.late.use(method.algorithm if method.steps_ahead else None)
 
     def backlog(self) -> int:
         """A process without any trained weights must take as many means as the others."""

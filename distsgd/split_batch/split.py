@@ -264,7 +264,7 @@ class Split:
             self._attempt = Attempt(0.0, [*self.dealer.agreed.debts.owed], timer=Timer(self._worker))
             self._closer.forget()
             with plain_arithmetic(self._stepper.flat.device):
-                self._stepper.begin_step()
+                self._worker.late.begin_step()
             if self._loop.transport:
                 self._loop.transport.contributors = set()
         if not self.is_alone:
@@ -345,9 +345,7 @@ class Split:
         own = inside(self._stepper, counts)
         if attempt and of != "batches":
             attempt.tokens = own[0]
-        if not self._shares_gradients:
-            if self._is_checked:  # the first machine has all samples, and the others repeat one of its passes
-                return added_up(poll(self._stepper, own))
+        if not (self._shares_gradients or self._is_checked):
             return [each / (work.fraction or 1) for each in own]
         if self.orders.are_given and self._is_checked:
             return self.orders.of_first(of, own)

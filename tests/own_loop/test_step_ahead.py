@@ -168,6 +168,19 @@ def test_elastic_workers_that_resume_together_keep_their_error_feedback(tmp_path
 
 @pytest.mark.slow
 @on_ranks(2)
+def test_gathered_bytes_can_be_read_as_any_type(tmp_path):
+    model, optimizer = wrapped("step_ahead", with_spare(), elastic=tmp_path)
+    worker = optimizer._participant._stepper.worker
+    for step in optimizer.steps(1):
+        payload = torch.ones(1), torch.tensor([worker.rank + 7]).view(torch.uint8)
+        received = worker.wait_for(worker.gather(payload, worker.everyone))
+        assert {rank: codes.view(torch.int64).item() for rank, (_, codes) in received.items()} == {0: 7, 1: 8}
+        train(model, optimizer, [step])
+    optimizer.finish()
+
+
+@pytest.mark.slow
+@on_ranks(2)
 def test_each_worker_may_have_its_own_loss_scale_and_overflow():
     model, optimizer = wrapped("step_ahead", with_spare(), compression="none")
     scaler = torch.GradScaler("cpu", init_scale=4.0 ** (1 + dist.get_rank()))

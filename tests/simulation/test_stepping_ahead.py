@@ -9,6 +9,7 @@ from scenarios import Fault
 from test_split_batch import TWO, Run, with_faults
 
 from distsgd.own_loop.script.fingerprints import checksum
+from distsgd.split_batch.lockstep.notes import Notes
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 AHEAD = replace(TWO, method="step_ahead", steps=80, values=40_000)
@@ -93,6 +94,15 @@ def test_what_the_script_changes_between_steps_reaches_the_true_weights():
 def test_the_quotas_follow_a_change_of_speed():
     run = Run(AHEAD, lambda rank, step: 3 if rank and step >= 40 else 1)
     assert run.speedup(60) > 1.25, run.log
+
+
+@pytest.mark.slow
+def test_speeds_that_change_alike_need_no_deal(monkeypatch):
+    steps = []
+    before_deal = Notes.before_deal
+    monkeypatch.setattr(Notes, "before_deal", lambda notes: (steps.append(notes._worker.step), before_deal(notes)))
+    Run(replace(AHEAD, steps=48), lambda _, step: 1.2 if step >= 20 else 1)
+    assert max(steps) < 20
 
 
 @pytest.mark.slow

@@ -41,6 +41,7 @@ def check_compression(compression: "Compression", algorithm: object, workers: in
     if not sends <= compression.suits:
         sent = " and ".join(KINDS[kind] for kind in sorted(sends))
         others = " or rotated" if sends_early(algorithm) else ", rotated, top_k, random_k or sign"
+        others += " with compression.feedback=false" * ("early changes" in sends)
         raise refusal(f"cannot compress {sent}, which {method} sends", f"use bfloat16, int8, int4{others}")
     if "early changes" in sends:
         require(not compression.feedback, "compression.feedback", True, f"{method} has no error feedback", "use false")

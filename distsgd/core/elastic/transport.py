@@ -48,11 +48,6 @@ def _forms_of(payload: Payload) -> list[Form | None]:
     return [Form(x.numel(), x.dtype, x.device) if isinstance(x, Tensor) else None for x in payload]
 
 
-def _as_type(piece: Tensor, dtype: torch.dtype) -> Tensor:
-    """Bytes are a compression's codes, which nobody changes. So they need no copy, unless they are misaligned."""
-    return piece if dtype == torch.uint8 and piece.storage_offset() % 4 == 0 else piece.clone().view(dtype)
-
-
 class Started(Request[T]):
     """An operation that runs in the background."""
 
@@ -137,7 +132,7 @@ class ElasticTransport:
         forms = _forms_of(payload)
 
         def unpacked(row: Tensor) -> list[Tensor]:
-            return [_as_type(piece, dtype) for piece, dtype in zip(row.split(sizes), dtypes, strict=True)]
+            return [piece.clone().view(dtype) for piece, dtype in zip(row.split(sizes), dtypes, strict=True)]
 
         def finish() -> dict[int, Payload]:
             rows = self._counted(future).rows()

@@ -7,11 +7,11 @@ from typing import Any, Protocol, cast
 import torch
 from torch import Tensor
 
-from distsgd.algorithms.compression.pieces import Sliced
+from distsgd.algorithms.compression.pieces import Readable
 from distsgd.algorithms.worker import Handle, LateStep, Vector
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.handles import Composed, then
-from distsgd.core.late_steps import rates_of, using_rates
+from distsgd.core.optimizer_state import rates_of, using_rates
 from distsgd.core.real.driver import Request
 from distsgd.core.real.worker import RealWorker
 from distsgd.core.torch_shortcuts import shares_memory
@@ -26,8 +26,8 @@ from distsgd.own_loop.script.inner import Inner
 class Notes(Protocol):
     """Numbers that travel with each gradient. `split_batch/lockstep/notes.py` explains the calls."""
 
-    def write(self, gradient: Sliced) -> list[float]: ...
-    def read(self, step: int, notes: dict[int, list[float]]) -> None: ...
+    def write(self, gradient: Readable) -> list[float]: ...
+    def read(self, step: int, rows: dict[int, list[float]]) -> None: ...
 
 
 class LateSteps:
@@ -48,13 +48,48 @@ class LateSteps:
         self.waits = False
         self._clip = Clip()  # of this step
         self._due: Provisional | None = None
+        self._algorithm: Any = None
+        self._common = {*inner.flat.parameters}
+
+    def use(self, algorithm: Any) -> None:
+        """Take the method that steps ahead from now on, or None."""
+        self._algorithm = algorithm
+        if algorithm is None:
+            self.clipping.end()
+        else:
+            self.clipping.begin()
+
+    @property
+    def theta(self) -> Vector | None:
+        """The true weights, if the method's own are provisional."""
+        state = self.worker.state
+        if self._algorithm is None or state is None:
+            return None
+        theta: Vector = self._algorithm.iterate(state)
+        return None if theta is self._algorithm.mass(state) else theta
+
+    def true_weights(self) -> Vector:
+        """Return the model's weights, unless they are provisional."""
+        theta = self.theta
+        return self.flat.read() if theta is None or self.is_due else self.worker.memory.on_device(theta)
+
+    def begin_step(self) -> None:
+        """Show the weights at which the coming gradient is computed, if the model has had the true ones so far."""
+        self.clipping.forget()
+        self.keep_edits()
+        self._catch_up()
+
+    def keep_edits(self) -> None:
+        """The script may have changed the true weights in any step, also in one that `Habits` does not watch."""
+        if self.is_due and (theta := self.theta) is not None:
+            theta.data.copy_(self.flat.read())
 
     @property
     def is_due(self) -> bool:
-        """Whether a provisional step waits for `catch_up`."""
+        """Whether a provisional step waits for `begin_step`."""
         return self._due is not None
 
-    def postpone(self, start: Callable[[Sliced], Handle[Vector]]) -> Handle[LateStep] | None:
+    def postpone(self, start: Callable[[Readable], Handle[Vector]]) -> Handle[LateStep] | None:
         """`start` begins the mean of a vector."""
         worker = self.worker
         is_empty = self.inner.is_empty
@@ -79,7 +114,7 @@ class LateSteps:
         if self.notes:
             self.notes.read(worker.step, {worker.rank: []})
 
-    def _gradient(self, used: list[bool]) -> Sliced:
+    def _gradient(self, used: list[bool]) -> Readable:
         """A worker whose gradient would ruin the others leaves here."""
         flat = self.flat
         worker = self.worker
@@ -123,10 +158,10 @@ class LateSteps:
             self._due = Provisional(gradients, rates_of(inner.groups), self._clip)
             self.habits.begin(gradients if self.waits else ())
         if not self.waits:
-            self.catch_up()
+            self._catch_up()
         return self.flat.lend()
 
-    def catch_up(self) -> None:
+    def _catch_up(self) -> None:
         """Take the provisional step, if one is due."""
         if (due := self._due) is None:
             return
@@ -145,9 +180,8 @@ class LateSteps:
 
     def _step_private_parameters(self) -> None:
         """Those that each worker keeps to itself take their step at once."""
-        common = {*self.flat.parameters}
         given = (each for group in self.inner.groups for each in group["params"])
-        if private := {each: each.grad for each in given if each.grad is not None and each not in common}:
+        if private := {each: each.grad for each in given if each.grad is not None and each not in self._common}:
             with only_gradients(self.inner, cast("dict[Tensor, Tensor | None]", private)):
                 self.inner.step()
 
@@ -155,7 +189,7 @@ class LateSteps:
 class _Weighted:
     """A gradient times a number, to be read in pieces."""
 
-    def __init__(self, gradient: Sliced, weight: float) -> None:
+    def __init__(self, gradient: Readable, weight: float) -> None:
         self.gradient = gradient
         self.weight = weight
         self.device = gradient.device
@@ -166,9 +200,6 @@ class _Weighted:
 
     def __getitem__(self, place: slice) -> Tensor:
         return self.gradient[place].to(self.dtype) * self.weight
-
-    def __setitem__(self, place: slice, values: Tensor) -> None:
-        raise NotImplementedError
 
 
 async def _arrival(mean: Handle[Vector], rows: Handle[Any], own: Header, step: int, parameters: int) -> LateStep:

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from torch import Tensor
 from torch.optim import Optimizer
 
-from distsgd.core.late_steps import forgetting, using_rates
+from distsgd.core.optimizer_state import forgetting, using_rates
 from distsgd.core.torch_shortcuts import bare_step, is_torchs
 from distsgd.own_loop.ahead.clipping import Clip
 from distsgd.own_loop.script.flat_model import local

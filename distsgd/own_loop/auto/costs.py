@@ -80,7 +80,7 @@ class Costs:
 
         def mean() -> Vector:
             change = EarlyChange(encoding, self.echo, self.x, 0.0)
-            return change.mean(dict.fromkeys(self.group.ranks, change.payload))
+            return change.mean(dict.fromkeys(self.group.ranks, change.encoded(self.x)))
 
         return self._seconds(mean)
 

@@ -144,7 +144,8 @@ def has_drifted(stepper: Stepper) -> bool:
     may_have_copies = worker.mesh.has_one_link or (len(rows[0]) > 1 and not sharded)  # in this worker or another
     if not (method.shares_weights or may_have_copies):
         return False
-    layers = {layer.name: piece for layer, piece in zip(flat.layers, flat.cut(stepper.true_weights()), strict=True)}
+    pieces = flat.cut(stepper.worker.late.true_weights())
+    layers = {layer.name: piece for layer, piece in zip(flat.layers, pieces, strict=True)}
     tables = worker.peers.checksums({name: (0, fingerprint(piece)) for name, piece in layers.items()})
     if method.shares_weights:
         groups = [*zip(*rows, strict=True)] if sharded else [tuple(tables)]

@@ -61,7 +61,8 @@ class Lockstep:
         if self.stepper.method.steps_ahead:
             self._notes.before_deal()
         why = self._deal(is_repeat)
-        self._notes.after_deal()
+        if self.stepper.method.steps_ahead:  # "auto" may have changed the method
+            self._notes.after_deal()
         return why
 
     def _deal(self, is_repeat: bool) -> str | None:

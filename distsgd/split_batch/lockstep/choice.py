@@ -22,7 +22,7 @@ ROTATING_S = 1e-8  # likewise, for each message of step_ahead, and as much for i
 POLLS = 3  # in a step with a mean gradient
 FEWEST_ROUNDS = 8
 SPARE = 1.1  # a link is measured only roughly
-EXACT_LEAD = 1.05  # other ways must be so much better than a mean gradient
+LEAD = 1.05  # a way must be so much better than a safer one, or than the running one
 
 
 class Way(NamedTuple):
@@ -34,7 +34,9 @@ class Way(NamedTuple):
 
     @property
     def cost(self) -> float:
-        return self.step_s / self.worth / (1 if self.choice.period or self.choice.bits else EXACT_LEAD)
+        """The exact way is the safest. Local steps are the least safe, because there is no way back from them."""
+        risk = 0 if self.choice == Choice() else 2 if self.choice.period else 1
+        return self.step_s / self.worth * LEAD**risk
 
 
 def more_memory(choice: Choice) -> float:
@@ -104,7 +106,7 @@ def choose(
         return
     best = min(map(found.__getitem__, allowed), key=lambda each: each.cost)
     running = None if stepper.method.shares_gradients else found.get(chooser.progress.running)
-    if running and running.cost < EXACT_LEAD * best.cost and best.choice != Choice():
+    if running and running.cost < LEAD * best.cost and best.choice != Choice():
         best = running
     if is_local and best.choice != chooser.progress.running:
         put_average(stepper)

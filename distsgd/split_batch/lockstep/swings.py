@@ -14,7 +14,7 @@ import torch
 
 from distsgd.algorithms.compression.encoding import in_blocks
 from distsgd.algorithms.compression.number_types import as_real
-from distsgd.algorithms.compression.pieces import Sliced, cut
+from distsgd.algorithms.compression.pieces import Readable, cut
 
 SKETCH = 61  # numbers. It is a prime, so each is a sum over all columns of a layer
 PARTS = 8  # of a long gradient that are read, each with so many values:
@@ -23,7 +23,7 @@ HARMLESS = 0.15  # the negative correlation of two steps' differences
 LIMIT = 2.0  # of the sum of what exceeds that
 
 
-def sketch_of(gradient: Sliced) -> list[float]:
+def sketch_of(gradient: Readable) -> list[float]:
     """Return a few sums of its values."""
     pieces = cut(slice(0, len(gradient)), PART)
     values = torch.cat([gradient[each] for each in pieces[:: math.ceil(len(pieces) / PARTS)]])

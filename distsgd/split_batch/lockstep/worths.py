@@ -18,13 +18,14 @@ def worth_of(choice: Choice, machines: int) -> float:
     """It is measured for two and four machines. Each further doubling is taken to cost as much as that one."""
     if not (choice.period or choice.bits):
         return OF_INT8 if choice.compression else 1.0
-    two, four = (min(OF_INT8, _measured()[choice.method, choice.bits or 8, each]) for each in (2, 4))
+    two, four = (min(OF_INT8, _best_measured(choice.method, choice.bits or 8, each)) for each in (2, 4))
     worth = two * math.pow(min(1.0, four / two), math.log2(machines) - 1)
     return worth * OF_PERIOD[choice.period or USUAL_PERIOD] * OF_OVERLAP ** (choice.overlap or 0)
 
 
 @cache
-def _measured() -> dict[tuple[str, int, int], float]:
-    """Return the worths by method, bits and machines."""
+def _best_measured(method: str, bits: int, machines: int) -> float:
+    """Return the best worth with at most so many bits. If more bits measure worse, that is noise."""
     rows = csv.DictReader(MEASURED.read_text().splitlines())
-    return {(row["method"], int(row["bits"]), int(row["machines"])): float(row["worth"]) for row in rows}
+    alike = (row for row in rows if row["method"] == method and int(row["machines"]) == machines)
+    return max(float(row["worth"]) for row in alike if int(row["bits"]) <= bits)

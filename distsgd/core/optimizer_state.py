@@ -7,7 +7,7 @@ from typing import Any
 
 from torch import Tensor
 from torch.optim import Optimizer
-from torch.utils._pytree import tree_leaves, tree_map_only
+from torch.utils._pytree import tree_leaves
 
 SCHEDULED = "lr", "weight_decay", "momentum", "betas"  # what schedulers change
 STRUCTURE = "state", "param_groups", "params"  # of an optimizer, and of its groups
@@ -81,11 +81,10 @@ def _put_back(optimizer: Optimizer, states: dict[Any, Any]) -> None:
 
 
 def _copied(state: Any) -> Any:
-    if isinstance(state, Tensor):
-        return state.clone()
-    if isinstance(state, dict) and all(isinstance(each, Tensor | int | float | None) for each in state.values()):
-        return tree_map_only(Tensor, lambda each: each.clone(), state)
-    return copy.deepcopy(state)
+    """Copy everything. `deepcopy` alone would copy all of a tensor of which the state has only a view."""
+    if type(state) is dict:
+        return {key: _copied(each) for key, each in state.items()}
+    return state.clone() if isinstance(state, Tensor) else copy.deepcopy(state)
 
 
 def _scheduled(group: dict[str, Any]) -> list[str]:
