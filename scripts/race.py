@@ -4,8 +4,9 @@
     python scripts/race.py tune      # eight settings for each contestant; the machine may be busy
     python scripts/race.py time      # the best ones with three new seeds; it takes 2.5 hours on a quiet machine
 
-The last two make only the runs that results/race/runs.jsonl lacks, so delete it after changing the task. They need
-Debian's dict-gcide, and `pip install torchft 'opentelemetry-sdk==1.39.*'`. results/race/rules.md has the rules.
+The last two make only the runs that results/race/runs.jsonl lacks, so delete it after changing the task. To time all
+contestants in one go, first delete its lines that name a link. They need Debian's dict-gcide, and `pip install
+torchft 'opentelemetry-sdk==1.39.*'`. results/race/rules.md has the rules.
 """
 
 import argparse

@@ -15,12 +15,12 @@ OURS, THEIRS = "#0072B2", "#999999"
 
 
 def speedups(standings: Standings) -> dict[Links, dict[str, list[float]]]:
-    """Return the speed-ups of the seeds with which all contestants have run. A run without a result counts as 0."""
+    """Return the speed-ups of the kept runs. A run without a result counts as 0."""
     found: dict[Links, dict[str, list[float]]] = {}
-    for links, seed in product(sorted(LINKS, key=lambda each: (each.kills, -each.megabits)), SEEDS):
+    for links, name, seed in product(sorted(LINKS, key=lambda each: (each.kills, -each.megabits)), CONTESTANTS, SEEDS):
         with suppress(NotRunError):
-            for name, speedup in [(name, standings.measured(name, links, seed)) for name in CONTESTANTS]:
-                found.setdefault(links, {}).setdefault(name, []).append(speedup or 0.0)
+            speedup = standings.measured(name, links, seed)
+            found.setdefault(links, {}).setdefault(name, []).append(speedup or 0.0)
     return found
 
 
@@ -50,7 +50,9 @@ def summary_rows(standings: Standings) -> Iterator[list[str]]:
     by_links = speedups(standings)
     yield ["contestant", *map(str, by_links)]
     for name in CONTESTANTS:
-        yield [name, *(_mean(by_name[name]) for by_name in by_links.values())]
+        cells = [_mean(by_name[name]) if name in by_name else "" for by_name in by_links.values()]
+        if any(cells):
+            yield [name, *cells]
 
 
 def timed_rows(standings: Standings) -> Iterator[list[str]]:
@@ -71,11 +73,13 @@ def figure(standings: Standings) -> Figure:
     drawn.supxlabel("Real processes on emulated links. Mean and range of the seeds. Dashed: one machine.", size=9)
     [panels] = drawn.subplots(1, len(by_links), sharex=True, sharey=True, squeeze=False)
     end = max(max(1, *found) for by_name in by_links.values() for found in by_name.values()) + 1  # room for a label
+    names = [name for name in CONTESTANTS if any(name in by_name for by_name in by_links.values())]
     for axes, (links, by_name) in zip(panels, by_links.items(), strict=True):
-        for name, found in reversed(by_name.items()):
+        for name in reversed(names):
+            found = by_name.get(name, [0.0])
             axes.barh(name, fmean(found), color=OURS if name in (AUTO, FIXED) else THEIRS)
             axes.plot([min(found), max(found)], [name, name], color="black", linewidth=1)
-            label = f"{fmean(found):.1f}" if any(found) else "below 1"
+            label = f"{fmean(found):.1f}" if any(found) else "below 1" if name in by_name else "not timed"
             axes.text(max(1, *found) + 0.1, name, label, va="center")
         axes.axvline(1, color="black", linestyle="--", linewidth=0.8)
         axes.set_title(str(links), size=10)
