@@ -72,6 +72,11 @@ def bare_step(kind: type[Optimizer]) -> Callable[[Optimizer], Any]:
     return step
 
 
+def count_as_stepped(optimizer: Optimizer) -> None:
+    """Keep torch's schedulers from warning that they were called before the optimizer's first step."""
+    vars(optimizer)["_opt_called"] = True
+
+
 def is_torchs(optimizer: Optimizer) -> bool:
     return type(optimizer).__module__.startswith("torch.optim.")
 

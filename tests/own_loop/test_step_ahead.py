@@ -2,6 +2,7 @@
 
 import copy
 import itertools
+import warnings
 
 import pytest
 import torch
@@ -164,6 +165,21 @@ def test_elastic_workers_that_resume_together_keep_their_error_feedback(tmp_path
         train(model, optimizer, [step])
     optimizer.finish()
     assert step == 4
+
+
+@pytest.mark.slow
+@on_ranks(2)
+def test_a_scheduler_sees_the_first_step():
+    model = with_spare()
+    inner = sgd(model)
+    scheduler = torch.optim.lr_scheduler.StepLR(inner, 1)
+    model, optimizer = wrapped("step_ahead", model, lambda _: inner)
+    train(model, optimizer, [0])
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        scheduler.step()
+    optimizer.finish()
+    assert not caught
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ from distsgd.core.handles import Composed, then
 from distsgd.core.optimizer_state import rates_of, using_rates
 from distsgd.core.real.driver import Request
 from distsgd.core.real.worker import RealWorker
-from distsgd.core.torch_shortcuts import shares_memory
+from distsgd.core.torch_shortcuts import count_as_stepped, shares_memory
 from distsgd.own_loop.ahead.clipping import Clip, Clipping
 from distsgd.own_loop.ahead.habits import Habits
 from distsgd.own_loop.ahead.header import Header, as_bits, late_step
@@ -150,6 +150,8 @@ class LateSteps:
     def descend_ahead(self, x: Vector) -> Vector:
         inner = self.inner
         inner.show_for_step(x)
+        for optimizer in inner.optimizers:
+            count_as_stepped(optimizer)
         if not inner.is_empty:
             self._step_private_parameters()
             gradients = [each.grad for each in self.flat.parameters]

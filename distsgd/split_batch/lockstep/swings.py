@@ -20,7 +20,9 @@ SKETCH = 61  # numbers. It is a prime, so each is a sum over all columns of a la
 PARTS = 8  # of a long gradient that are read, each with so many values:
 PART = 1 << 15
 HARMLESS = 0.15  # the negative correlation of two steps' differences
-LIMIT = 2.0  # of the sum of what exceeds that
+LIMIT = 2.0  # of the sum of what exceeds that. If the correlations are noisy, the limit is instead
+VARIANCES = 45.0  # times their variance. They are if a few directions dominate the gradients
+RECENT = 100  # steps, over which that is averaged
 
 
 def sketch_of(gradient: Readable) -> list[float]:
@@ -38,6 +40,9 @@ class Swings:
     ranks: list[int] = field(default_factory=list)  # of the last step
     differences: list[float] = field(default_factory=list)  # of their sketches from the mean
     were_too_large: bool = False
+    correlation: float = 0.0  # the last one
+    variance: float = 0.0
+    count: int = 0  # of correlations
 
     def note(self, sketches: Mapping[int, Sequence[float]]) -> None:
         """Note a step. A machine without a gradient has a sketch of zeros."""
@@ -46,8 +51,14 @@ class Swings:
         differences = [own - common for each in sketches.values() for own, common in zip(each, mean, strict=True)]
         lengths = math.hypot(*differences) * math.hypot(*self.differences)
         if [*sketches] == self.ranks and 0 < lengths < math.inf:
-            correlation = math.fsum(a * b for a, b in zip(differences, self.differences, strict=True)) / lengths
-            self.excess = max(0.0, self.excess - correlation - HARMLESS)
-            self.were_too_large |= self.excess > LIMIT
+            self._judge(math.fsum(a * b for a, b in zip(differences, self.differences, strict=True)) / lengths)
         self.ranks = [*sketches]
         self.differences = differences
+
+    def _judge(self, correlation: float) -> None:
+        """The variance comes from the changes between steps, so a steady swing does not raise it."""
+        self.count += 1
+        self.variance += ((correlation - self.correlation) ** 2 / 2 - self.variance) / min(self.count, RECENT)
+        self.correlation = correlation
+        self.excess = max(0.0, self.excess - correlation - HARMLESS)
+        self.were_too_large |= self.excess > max(LIMIT, VARIANCES * self.variance)
