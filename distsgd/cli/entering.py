@@ -7,6 +7,7 @@ import contextlib
 from pathlib import Path
 
 from distsgd.cli.decisions import run_to_join
+from distsgd.cli.own_folder import record_in
 from distsgd.cli.terminal import number, say
 from distsgd.core.elastic import seats
 from distsgd.core.elastic.seats import Seats, key_of, living
@@ -83,3 +84,12 @@ def hand_over_final_models(store: Store, folder: Path) -> None:
 
             say(f"this machine has the final model of {store}, and hands it over to the others")
             upload_final(file.parent, store)
+            _hand_over_record(store, record_in(folder))
+
+
+def _hand_over_record(store: Store, last: Row) -> None:
+    """The place has missed this machine's last record too. The others' summaries tell from it who has which files."""
+    if last.get("has_ended") and (stored := get_json(store, key_of(last["rank"]))):
+        is_own = all(stored.get(key) == last.get(key) for key in ("machine", "working_folder"))
+        if is_own and stored["time"] < last["time"]:
+            store.put(key_of(last["rank"]), as_json(stored | {key: last[key] for key in last.keys() - {"others"}}))

@@ -121,7 +121,7 @@ class Launcher:
 
     def _only_hand_over(self, last: Row, stack: contextlib.ExitStack) -> int:
         """Another start would train nothing, but could overwrite the script's files with less."""
-        say(f"{self.store} HAS ALREADY FINISHED here, so the command is not started, and no change to its data counts")
+        say(f"{self.store} HAS ALREADY FINISHED here, so the command is not started, even if its data has changed")
         say(f"to train again, or with other settings, {self._another_run}")
         self._say_where(last)
         is_awaited = any(each.get("state") not in (Outcome.FINISHED, "retired") for each in last["others"].values())

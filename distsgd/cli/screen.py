@@ -11,6 +11,7 @@ ADDED = (
     "this is an added machine, so its script uploads nothing, and its files appear only at the end. "
     "--own-files changes that"
 )
+NEVER_READY = "it was never ready for a step in time. It came too late, or its script is slow outside the model"
 HAS_GROWN = "its batches could not be split, so each machine has added a whole one to each step"
 
 
@@ -136,8 +137,8 @@ def summary(own: Row, records: Mapping[int, Row], batch: str = GROW) -> Iterator
     for rank, each in sorted(records.items()):
         if each.get("idle"):
             yield f"machine {rank} got no {'more ' * (rank in worked)}work, because {each['idle']}"
-        if unit == "samples" and rank in worked and each.get("restarts"):
-            yield f"machine {rank} was restarted, so the count of its samples is approximate"
+        if unit == "samples" and rank in worked:
+            yield from _about_count(rank, each, is_member=each is own or str(rank) in own.get("members", ()))
     yield from filter(None, (_about_files(rank, each.get("stood_in")) for rank, each in sorted(worked.items())))
     members = [records[rank] for rank in worked if str(rank) in own.get("members", ())]
     working = [each for each in members if not each.get("idle")]
@@ -149,6 +150,15 @@ def summary(own: Row, records: Mapping[int, Row], batch: str = GROW) -> Iterator
     yield from about_split(splits[0] | of_all)
     if unit == "steps" and totals["has_lacked"]:
         yield f"A MACHINE WAS MISSING for a part of the training{_missing_data(totals['data_share'])}"
+
+
+def _about_count(rank: int, record: Row, is_member: bool) -> Iterator[str]:
+    if record.get("restarts"):
+        yield f"machine {rank} was restarted, so the count of its samples is approximate"
+    elif not is_member and record.get("state") == Outcome.TRAINING:
+        yield f"the count of machine {rank} ends with its last report, at step {number(record.get('step')) or 0:,.0f}"
+    elif is_member and not (record.get("idle") or mapping(record.get("totals")).get("samples")):
+        yield f"machine {rank} got no work, because {NEVER_READY}"
 
 
 def _about_files(rank: int, stood_in: object) -> str:

@@ -49,7 +49,7 @@ class StartedRuns:
 
     def last(self) -> StartedRun:
         runs = self.read()
-        problem = f"is needed, because distsgd start has begun no run with --folder {self.root}"
+        problem = f"is needed, because --folder {self.root} has no run that distsgd start has begun"
         require(runs, "PLACE", ..., problem, "name it, or go to the folder in which you have typed distsgd start")
         return runs[0]
 

@@ -88,7 +88,8 @@ def _row(rank: int, launcher: Row, worker: Row) -> Row:
     """Records come from other machines, so each value is checked."""
     report = mapping(worker.get("report"))
     row = {"rank": rank, "machine": str(launcher.get("machine", ""))}
-    row["state"] = STAGES.get(str(report.get("stage")), str(launcher.get("state", "")))
+    stage = "FOLLOWING" if report.get("is_replaying") else str(report.get("stage"))
+    row["state"] = STAGES.get(stage, str(launcher.get("state", "")))
     row |= {"step": number(worker.get("step", launcher.get("step"))), "restarts": number(launcher.get("restarts"))}
     row |= {key: number(report.get(key)) for key in NUMBERS}
     row["total"] = row["total"] or number(launcher.get("total"))

@@ -84,7 +84,9 @@ class AtPlace:
 
     def note_replay(self) -> None:
         if self.loop.transport:
-            self.loop.transport.membership.activity.replayed += 1
+            membership = self.loop.transport.membership
+            membership.activity.replayed += 1
+            membership.report = membership.report | {"is_replaying": True}
 
     def adopt(self, plan: Plan) -> None:
         loop = self.loop

@@ -157,6 +157,36 @@ def test_the_time_saved_ignores_an_old_record_from_before_the_place_was_lost():
     assert [*screen.summary(records[0], records)][-1] == "time saved over the fastest machine alone: about 60 min"
 
 
+def test_the_summary_explains_the_counts_of_a_machine_that_was_killed_and_of_one_that_never_caught_up():
+    records = {}
+    for rank, (state, samples) in enumerate([("finished", 10), ("training", 5), ("finished", 0)]):
+        report = report_of(samples=samples) | {"state": state, "members": {"0": "a", "2": "c"}}
+        records[rank] = report | {"totals": screen.added_up({}, report)}
+    assert [line for line in screen.summary(records[0], records) if not line.startswith(" ")][1:] == [
+        "the count of machine 1 ends with its last report, at step 5",
+        f"machine 2 got no work, because {screen.NEVER_READY}",
+    ]
+
+
+@pytest.mark.parametrize("folder", ["/own", "/another"])
+def test_a_late_final_model_brings_its_machines_last_record_unless_another_has_its_rank(folder, tmp_path, monkeypatch):
+    monkeypatch.setattr("distsgd.own_loop.elastic.trainings.upload_final", lambda *_: None)
+    seat = Seat(Folder(tmp_path / "place"), tmp_path / "seat.json")
+    seat.rank = 1
+    seat.announce({"state": "training", "working_folder": folder})
+    records = Records(seat, tmp_path, 2)
+    records._keep(records.record | {"state": "finished", "working_folder": "/own", "has_ended": True})
+    (tmp_path / "final/training-0").mkdir(parents=True)
+    (tmp_path / "final/training-0/final.pt").touch()
+    entering.hand_over_final_models(seat.store, tmp_path)
+    assert [row["state"] == "finished" for row in status.machines(seat.store)] == [folder == "/own"]
+
+
+def test_a_machine_that_replays_is_catching_up():
+    rows = (status._row(1, {"state": "training"}, {"report": {"is_replaying": each}}) for each in (True, False))
+    assert [row["state"] for row in rows] == ["catching up", "training"]
+
+
 def test_the_summary_remembers_the_skip_of_a_machine_that_has_retired():
     records = {}
     for rank, state in enumerate(["finished", "retired"]):

@@ -66,7 +66,7 @@ def test_a_schedule_a_vocabulary_and_a_class_are_left_alone():
     values = BestValues()
     schedule.best = vocabulary["best"] = config.best = 2
     values.note()
-    assert "restores nothing" in values.notice()
+    assert "restores no variable" in values.notice()
 
 
 def test_a_best_name_is_restored_unless_this_machine_lacks_its_file(tmp_path):

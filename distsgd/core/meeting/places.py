@@ -38,7 +38,8 @@ def store_at(place: str | Path, setting: str) -> Store:
         raise ConfigError(setting, place, "must be tcp://HOST:PORT or tcp://HOST:PORT/NAME, with a port up to 65535")
     has_zone = "%" in address.host or not address.host.lower().startswith("fe80:")
     require(has_zone, setting, place, "is a link-local address without its interface", "write it as in [fe80::1%eth0]")
-    require(tls.has_secret(), setting, place, f"needs the environment variable {tls.VARIABLE}", tls.NEW_SECRET)
+    remedy = f"export the run's secret, as in its join line. For a new run, {tls.NEW_SECRET}"
+    require(tls.has_secret(), setting, place, f"needs the environment variable {tls.VARIABLE}", remedy)
     return Client(address, folder.rstrip("/"))
 
 

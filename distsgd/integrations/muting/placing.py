@@ -10,7 +10,7 @@ from distsgd.integrations.muting.private_files import PrivateFiles
 log = logging.getLogger("distsgd")
 KEPT = "distsgd: this machine leaves its script's files in %s, because another machine writes into their folder"
 NOT_REPLACED = "distsgd: this machine replaces no file, because some are newer than the run. Its own ones are in %s"
-REPLAYED = "distsgd: after a replay or a shortened evaluation, these files may be false. So they stay in %s: %s"
+REPLAYED = "distsgd: after a replay or a shortened evaluation, these files may be wrong. So they stay in %s: %s"
 NEW_FOLDER = (
     "distsgd: if the script names a new folder at each start, its earlier results are in the earlier folder, and "
     "THE NEW ONE IS INCOMPLETE. Give it a fixed folder"
@@ -48,7 +48,8 @@ def _name_false(files: PrivateFiles) -> bool:
     """Return whether there are any."""
     missing = [each for each in files.files() if not (files.is_true(each) or each.exists())]
     if names := sorted(os.path.relpath(each, files.scope.working_folder) for each in missing):
-        _say(REPLAYED, files.root, ", ".join(names[:SHOWN]) + ", and more" * (len(names) > SHOWN))
+        listed = ", ".join(names[:SHOWN]) + ", and more" * (len(names) > SHOWN)
+        _say(REPLAYED, files.twin(files.scope.working_folder), listed)
     return bool(names)
 
 

@@ -36,6 +36,7 @@ MOST_LATE_BATCHES = 10_000_000
 SAVE_PERIODS = "checkpointing_steps", "save_steps"  # the usual names in a script
 TOTAL = f"give the number of steps as {'--set ' if joined() else ''}total_steps=N"
 REPLAYS = "first replays its script up to step %d, without training. Ignore the losses that it prints until then"
+AFTER_THE_END = ". No real step follows, so its LAST LOGGED LOSS IS WRONG too, and its best checkpoint may be outdated"
 OVERRUN = (
     "distsgd: ENDS THE TRAINING at step %d, where its schedule has ended and the machines together have used all its "
     "batches. The script counts on, but trains no more. For a longer training, %s"
@@ -140,7 +141,7 @@ class ScriptLoop:
         if self.participant.completed_steps == before:
             self.counted -= 1
             if not set_counter(self.counted, self.counted - 1, self.counters):
-                self.participant.say(f"repeats step {before + 1}, which its script's own counters count twice")
+                self.participant.say(f"repeats step {before + 1}, which only its script's own counters count twice")
             return result
         will_save = any(self.participant.completed_steps % period == 0 for period in self._save_periods)
         if will_save and self.participant.takes_local_steps:
@@ -366,7 +367,7 @@ class ScriptLoop:
                 place = self._replay.begin(place, is_start=before is Phase.WAITING)
                 self._epoch = max(self._epoch, place // self._per_epoch) if before is Phase.WAITING else self._epoch
                 if place < self.position.batches:
-                    self.participant.say(REPLAYS % steps)
+                    self.participant.say(REPLAYS % steps + AFTER_THE_END * (turn is Turn.END))
             evaluates_at = place + 1 if self._replay else self._end
             if evaluates_at <= self.position.batches:
                 self.participant.say(self.position.best_values.notice())

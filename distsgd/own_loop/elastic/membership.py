@@ -50,6 +50,10 @@ from distsgd.own_loop.storage.uploads import Uploads
 
 T = TypeVar("T")
 UNSAVED = "has not called optimizer.save() yet. Without that, the bucket cannot keep the training if all workers die"
+ONLY_FINAL = "the training in %s has finished, so %s only takes its final model. To train again, %s"
+NEW_RUN = "use `distsgd start --new`, or join under another name"
+NEW_TEAM = "start all workers together, or use another folder"
+HANDS_OVER = "To hand it over, repeat the command on the meeting place's machine, and then this one here"
 
 
 class Postponed(NamedTuple):
@@ -470,13 +474,7 @@ class ElasticLoop:
     def _take_final(self, training: Training) -> None:
         self._end_with(training)
         if not self.has_begun:
-            again = (
-                "join under another name" if self.place.joined else "start all workers together, or use another folder"
-            )
-            self._warn(
-                f"the training in {training} has finished, so {self.peer.title} only takes its final model. "
-                f"To train again, {again}"
-            )
+            self._warn(ONLY_FINAL % (training, self.peer.title, NEW_RUN if self.place.joined else NEW_TEAM))
 
     def _end_with(self, training: Training, own: State | None = None) -> None:
         """Take a training's final model. A member keeps its `own` if the meeting place has none."""
@@ -489,7 +487,7 @@ class ElasticLoop:
             final = self._patiently(read) if fallback is None else read()
         except OSError:
             assert fallback is not None
-            later = "The same command hands it over" if self.kept else "A worker that returns later will not get it"
+            later = HANDS_OVER if self.kept else "A worker that returns later will not get it"
             self.peer.say(f"has the final model, but {training} has not. {later}")
             final = fallback
         if self.kept and training != self.kept.training:

@@ -225,6 +225,8 @@ class JoinedLoop:
             self._save_at_s = env.now() + self._pause_s
         reporter.count_step()
         loop.notices.saved = self.folder, loop.shared, False
+        if membership.report.get("is_replaying"):
+            membership.report = membership.report | {"is_replaying": False}
         if (report := self.progress.report()) or reporter.steps == 2 or self.is_leaving:
             membership.report = report or membership.report
             reporter.send(Outcome.TRAINING, is_saved=False)
