@@ -54,7 +54,7 @@ def short(*typed):
 @pytest.mark.slow
 @pytest.mark.multiproc
 def test_steps_in_place_equal_flat_steps():
-    names = sorted(path.stem for path in (conf_dir() / "algorithm").glob("*.yaml") if path.stem != "muloco")
+    names = sorted({path.stem for path in (conf_dir() / "algorithm").glob("*.yaml")} - {"muloco", "step_ahead"})
     configs = [config for name in names if steps_in_place(make_algorithm(config := short(f"algorithm={name}")))]
     assert len(configs) >= 20
     more = [
@@ -74,7 +74,7 @@ def test_steps_in_place_equal_flat_steps():
 
 @pytest.mark.multiproc
 def test_what_needs_a_flat_gradient_gets_it():
-    configs = [short(typed) for typed in ("compression=int8", "optimizer=muon", "algorithm=dpsgd")]
+    configs = [*map(short, ("compression=int8", "optimizer=muon", "algorithm=dpsgd", "algorithm=step_ahead"))]
     for results in run_processes(both_ways, 2, configs):
         assert all(count == 0 and torch.equal(flat, other) for flat, other, count in results)
 
