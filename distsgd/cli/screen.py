@@ -153,11 +153,12 @@ def summary(own: Row, records: Mapping[int, Row], batch: str = GROW) -> Iterator
 
 
 def _about_count(rank: int, record: Row, is_member: bool) -> Iterator[str]:
+    has_finished = record.get("state") == Outcome.FINISHED
     if record.get("restarts"):
         yield f"machine {rank} was restarted, so the count of its samples is approximate"
     elif not is_member and record.get("state") == Outcome.TRAINING:
         yield f"the count of machine {rank} ends with its last report, at step {number(record.get('step')) or 0:,.0f}"
-    elif is_member and not (record.get("idle") or mapping(record.get("totals")).get("samples")):
+    elif rank > 0 and has_finished and not (record.get("idle") or mapping(record.get("totals")).get("samples")):
         yield f"machine {rank} got no work, because {NEVER_READY}"
 
 

@@ -20,9 +20,9 @@ SKETCH = 61  # numbers. It is a prime, so each is a sum over all columns of a la
 PARTS = 8  # of a long gradient that are read, each with so many values:
 PART = 1 << 15
 HARMLESS = 0.15  # the negative correlation of two steps' differences
-LIMIT = 2.0  # of the sum of what exceeds that. If the correlations are noisy, the limit is instead
-VARIANCES = 45.0  # times their variance. They are if a few directions dominate the gradients
-RECENT = 100  # steps, over which that is averaged
+LIMIT = 2.0  # of the sum of what exceeds that
+VARIANCES = 45.0  # the limit is at least so many of the correlations' variances. Few directions make those large
+RECENT = 100  # steps, over which the variance is averaged
 
 
 def sketch_of(gradient: Readable) -> list[float]:
