@@ -50,7 +50,7 @@ OPTIONAL = {  # the code has a fallback for these, or only recognizes them. An o
     "torch.amp.GradScaler": "_step_supports_amp_scaling",
     "torch.nn.Module": "_buffers _forward_hooks _metadata",
     "torch.optim.Optimizer": "_optimizer_step_pre_hooks _optimizer_step_post_hooks",
-    "torch.optim.lr_scheduler": "_wrapped_by_lr_sched _milestones",
+    "torch.optim.lr_scheduler": "_wrapped_by_lr_sched _opt_called _milestones",
     "torch.nn.parallel.DistributedDataParallel": """
         _ddp_params_and_buffers_to_ignore _has_rebuilt_buckets _lazy_init_ran""",
     "torch.distributed.Reducer": """
