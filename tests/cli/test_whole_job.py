@@ -299,6 +299,21 @@ def stopped_and_continued(machines, code, at_batch):
     return first, alone
 
 
+def test_an_added_machine_saves_into_a_folder_that_only_the_first_has_made(machines):
+    """So it is if a script makes the folder for its best checkpoint, in an evaluation that this machine has missed."""
+    code = """
+        *_, bias = training()
+        if "IS_FIRST" in os.environ:
+            os.makedirs("out/best")
+        torch.save(bias, "out/best/last.pt")
+    """
+    (file := machines.folder / "train.py").write_text(SMALL + textwrap.dedent(code))
+    words = python_with(), str(file)
+    pair = machines.join(words, *FLAGS, *PAIR, IS_FIRST="1"), machines.join(words, *FLAGS, *PAIR)
+    assert machines.ends(*pair) == [0, 0], machines.outputs
+    assert len({torch.load(each.folder / "out/best/last.pt") for each in pair}) == 1
+
+
 def test_a_stop_in_the_second_training_keeps_the_files_of_both(machines):
     code = """
         for fold in range(2):

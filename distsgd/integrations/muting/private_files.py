@@ -49,6 +49,7 @@ class PrivateFiles:
         self.is_muted = True  # otherwise the script only reads here what it finds nowhere else
         self.may_add = False  # real files, such as data that the script downloads
         self.is_replay = False
+        self.makes_folders = False  # that the script would have made in an evaluation which this machine has left out
         self.doubts_loads = False  # the script may have chosen its best checkpoint by false numbers
         self._has_false_weights = False
         self.has_written = False  # this process
@@ -82,7 +83,7 @@ class PrivateFiles:
         source = self.to_read(path)
         if not self.is_muted or path not in self.scope:
             return path
-        if not self.to_read(path.parent).is_dir():
+        if not (self.makes_folders or self.to_read(path.parent).is_dir()):
             return source
         if source == path and self._may_be_real(path, is_log=appends or "tfevents" in path.name):
             return self._made_here(path)
