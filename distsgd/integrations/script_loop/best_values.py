@@ -84,7 +84,7 @@ class BestValues:
     def notice(self) -> str:
         """Return what the user must know before the script passes through its missed evaluations."""
         names = ", ".join(sorted(self._changed))
-        return RESTORES % (f"only {names}" if names else "no variable, because no best score has changed so far")
+        return RESTORES % (f"only {names}" if names else "no variable, because it has seen no best score yet")
 
     def state_dict(self) -> dict[str, Any]:
         more = {"sums": self._sums and _packed(self._sums), "files": dict(self._files)}
