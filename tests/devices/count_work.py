@@ -7,6 +7,7 @@ the model and the smallest pieces shrink by the same factor, which leaves the sa
 """
 
 import argparse
+import gc
 import sys
 from contextlib import closing, contextmanager
 from itertools import product
@@ -98,6 +99,7 @@ def step_ahead_of(machine, parameters, shrink):
 
     layers = 64
     torch.manual_seed(machine.rank)
+    gc.collect()  # or an earlier training in this process is freed while this one is counted
     others = stand_in.counts()["live"]
     model = torch.nn.ParameterList(torch.zeros(parameters // shrink // layers + 1) for _ in range(layers))
     inner = torch.optim.AdamW(model.to(machine.device).parameters(), fused=True)

@@ -48,6 +48,12 @@ def _forms_of(payload: Payload) -> list[Form | None]:
     return [Form(x.numel(), x.dtype, x.device) if isinstance(x, Tensor) else None for x in payload]
 
 
+def _as_type(piece: Tensor, dtype: torch.dtype) -> Tensor:
+    """Bytes are a compression's codes, which it only reads. A copy is needed only to view them as another type."""
+    is_aligned = piece.storage_offset() % torch.complex128.itemsize == 0
+    return piece if dtype == torch.uint8 and is_aligned else piece.clone().view(dtype)
+
+
 class Started(Request[T]):
     """An operation that runs in the background."""
 
@@ -132,7 +138,7 @@ class ElasticTransport:
         forms = _forms_of(payload)
 
         def unpacked(row: Tensor) -> list[Tensor]:
-            return [piece.clone().view(dtype) for piece, dtype in zip(row.split(sizes), dtypes, strict=True)]
+            return [_as_type(piece, dtype) for piece, dtype in zip(row.split(sizes), dtypes, strict=True)]
 
         def finish() -> dict[int, Payload]:
             rows = self._counted(future).rows()
