@@ -11,7 +11,7 @@ ADDED = (
     "this is an added machine, so its script uploads nothing, and its files appear only at the end. "
     "--own-files changes that"
 )
-NEVER_READY = "it was never ready for a step in time. It came too late, or its script is slow outside the model"
+NEVER_READY = "It may have come too late, or its script may be too slow outside the model"
 HAS_GROWN = "its batches could not be split, so each machine has added a whole one to each step"
 
 
@@ -159,7 +159,7 @@ def _about_count(rank: int, record: Row, is_member: bool) -> Iterator[str]:
     elif not is_member and record.get("state") == Outcome.TRAINING:
         yield f"the count of machine {rank} ends with its last report, at step {number(record.get('step')) or 0:,.0f}"
     elif rank > 0 and has_finished and not (record.get("idle") or mapping(record.get("totals")).get("samples")):
-        yield f"machine {rank} got no work, because {NEVER_READY}"
+        yield f"machine {rank} got no work. {NEVER_READY}"
 
 
 def _about_files(rank: int, stood_in: object) -> str:

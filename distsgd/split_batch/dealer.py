@@ -47,6 +47,9 @@ class Report(NamedTuple):
     has_worked: float = 0.0  # see `Speed`
     may_be_led: float = 0.0
 
+    def machine(self, rank: int) -> Machine:
+        return Machine(rank, int(self.processes), int(self.batch_size), self.whole_s, self.cut_s)
+
 
 @dataclass
 class Agreed:

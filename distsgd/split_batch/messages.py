@@ -26,6 +26,7 @@ NO_QUOTAS = (
     "CANNOT KEEP THE QUOTAS, because a step cannot be split. So one machine does all the work. "
     "To deal out whole steps, leave out --method, or use --method split_local_sgd"
 )
+COARSE_QUOTAS = "CANNOT KEEP THE QUOTAS, because a step has too few parts. So a machine gets no work"
 UNSTABLE = "finds that step_ahead is UNSTABLE at this learning rate: the provisional steps overshoot"
 NAME_ANOTHER = ". Lower the rate, or leave out --method"
 CANNOT_FOLLOW = "its link cannot carry one gradient in each step"
@@ -41,8 +42,8 @@ class Announcer:
         self._quota = 1.0
         self._said: set[str] = set()
 
-    def name_broken_quotas(self) -> None:
-        self._say_once(NO_QUOTAS)
+    def name_broken_quotas(self, units: int) -> None:
+        self._say_once(NO_QUOTAS if units == 1 else COARSE_QUOTAS)
 
     def name_same_samples(self) -> None:
         self._say_once(SAME_SAMPLES)

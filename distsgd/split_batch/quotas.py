@@ -6,7 +6,7 @@ A step consists of the script's batches: those that it accumulates, on each proc
 import functools
 import itertools
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 Batch = list[int]  # the numbers of its samples
@@ -214,6 +214,13 @@ class Balance(NamedTuple):
 def alone_s(machines: Sequence[Machine], step: Step) -> float:
     """Return a step's computing time on the fastest machine alone."""
     return step.samples / max(each.speed for each in machines)
+
+
+def paced(machines: Sequence[Machine], quota_of: Callable[[int], float]) -> list[Machine]:
+    """Return machines whose speeds give these quotas. The highest speed stays the measured one, for `alone_s`."""
+    fastest_s = min((each.whole_s / each.processes for each in machines if each.whole_s), default=1.0)
+    times = (fastest_s * each.processes / quota_of(each.rank) for each in machines)
+    return [each._replace(whole_s=own_s, cut_s=own_s) for each, own_s in zip(machines, times, strict=True)]
 
 
 def useless(machines: Sequence[Machine], step: Step, owner: int | None = None) -> dict[int, str]:

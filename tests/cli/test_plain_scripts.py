@@ -312,7 +312,8 @@ def test_equal_inputs_are_found_although_the_script_draws_random_numbers(machine
     assert "the same inputs as on another machine" in pair[1].output
 
 
-def test_quotas_that_cannot_hold_are_named_although_the_script_logs_to_a_file(machines):
+@pytest.mark.parametrize(("setting", "why"), [("cut=false", "cannot be split"), ("quotas=[9,1]", "has too few parts")])
+def test_quotas_that_cannot_hold_are_named_although_the_script_logs_to_a_file(machines, setting, why):
     code = """
         import logging.config
         logging.config.dictConfig({"version": 1, "disable_existing_loggers": True})
@@ -320,9 +321,10 @@ def test_quotas_that_cannot_hold_are_named_although_the_script_logs_to_a_file(ma
         for x in data: learn(x)
     """
     words = written(machines, code)
-    pair = [machines.join(words, *PAIR, "--set", "cut=false") for _ in range(2)]
+    pair = [machines.join(words, *PAIR, "--set", setting) for _ in range(2)]
     assert machines.ends(*pair) == [0, 0], machines.outputs
     assert [each.output.count("CANNOT KEEP THE QUOTAS") for each in pair] == [1, 1]
+    assert f"QUOTAS, because a step {why}" in pair[0].output
 
 
 @pytest.mark.parametrize("reason", REFUSED)

@@ -8,6 +8,8 @@ from buckets import *  # noqa: F403
 from joined_machines import TORCHRUN, script
 from test_split_adapters import EXACT, alone, assert_own_result, command
 
+from distsgd.core.meeting.bucket import Bucket
+
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 FLAGS = *EXACT, "--machines", "2", "--set", "quotas=[2,1]"
 ARGUMENTS = {"max_steps": 14, "gradient_accumulation_steps": 3, "optim": "sgd", "learning_rate": 0.3}
@@ -43,6 +45,20 @@ def test_a_bucket(machines, url):
     machines.place = url
     words = command("own_loop", is_ordinary=True, loaders=0, epochs=2)  # a bucket needs an optional package
     assert_pair_is_like_alone(machines, words)
+
+
+def test_a_bucket_outlasts_all_machines_and_their_disks(machines, url):
+    machines.place = url
+    words = command("own_loop", is_ordinary=True, loaders=0, epochs=6)
+    expected = alone(machines, words)
+    flags = *EXACT, "--save-every", "1"
+    with machines.slowly():
+        lost = machines.join(words, *flags)
+        machines.until(lambda: any(name.endswith(".complete") for name in Bucket(url, "PLACE").sizes("saved")))
+        lost.power_off()
+    new = machines.join(words, *flags)
+    assert_own_result(machines, expected, new)
+    assert "has its checkpoint of step" in new.output
 
 
 def test_trainer_resumes_from_its_own_checkpoint_under_a_new_name(machines):

@@ -164,7 +164,7 @@ def test_the_summary_explains_the_counts_of_a_machine_that_was_killed_and_of_one
         records[rank] = report | {"totals": screen.added_up({}, report)}
     assert [line for line in screen.summary(records[0], records) if not line.startswith(" ")][1:] == [
         "the count of machine 1 ends with its last report, at step 5",
-        f"machine 2 got no work, because {screen.NEVER_READY}",
+        f"machine 2 got no work. {screen.NEVER_READY}",
     ]
 
 

@@ -2,11 +2,13 @@
 
 import itertools
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from distsgd.split_batch.options import Cutting, StepOptions
-from distsgd.split_batch.quotas import Balance, Deal, Machine, Step, apportion, useless
+from distsgd.split_batch.quotas import Balance, Deal, Machine, Step, alone_s, apportion, paced, useless
+from distsgd.split_batch.settings import Settings
 from distsgd.split_batch.shape import Shape
 from distsgd.split_batch.work import Work
 
@@ -87,3 +89,13 @@ def test_a_machines_processes_get_passes_of_one_size(rows, last):
         assert len({tuple(map(len, each.batches)) for each in works}) == 1
         computed += [sample for work in works for own in work.parts for part in own for sample in part.samples]
     assert sorted(computed) == [*range(16 + last)]
+
+
+@QUICK
+@given(MACHINES, st.lists(st.integers(1, 9), min_size=4, max_size=4))
+def test_fixed_quotas_set_the_speeds_but_keep_the_time_of_the_fastest_machine_alone(rows, quotas):
+    machines = [Machine(rank, *row) for rank, row in enumerate(rows)]
+    quotas = quotas[: len(machines)]
+    found = paced(machines, Settings(quotas).quota_of)
+    assert [each.speed / found[0].speed for each in found] == pytest.approx([each / quotas[0] for each in quotas])
+    assert alone_s(found, Step(3, 8)) == pytest.approx(alone_s(machines, Step(3, 8)))

@@ -80,8 +80,8 @@ class Lockstep:
             rows = poll(self.stepper, dealer.options.find_cutting()).values()
             dealer.take_cutting(max(Cutting(*map(int, row)) for row in rows))
         dealer.name_whole_batches(machines)
-        if dealer.settings.quotas and len(machines) > 1 and dealer.step.dealt_units == 1:
-            dealer.announcer.name_broken_quotas()
+        if dealer.settings.quotas and not all(Deal.best(machines, dealer.step).quotas().values()):
+            dealer.announcer.name_broken_quotas(dealer.step.dealt_units)
         reasons = {} if is_repeat or dealer.settings.quotas else self._useless(machines, reports)
         if why := reasons.get(self.stepper.worker.rank):
             return why
@@ -152,16 +152,17 @@ class Lockstep:
         """While nobody knows its speed, the first machine works alone."""
         dealer = self.dealer
         known = [each.whole_s for each in reports.values() if each.whole_s]
+        dealer.agreed.is_guess = not known and len(reports) > 1
+        if dealer.settings.quotas:
+            measured = [each.machine(rank) for rank, each in reports.items()]
+            return quotas.paced(measured, dealer.settings.quota_of)
         units = dealer.step.dealt_units / sum(each.processes for each in reports.values())
         machines = []
         for rank, each in reports.items():
             guess_s = min(UNTIMED, max(1, units)) * min(known) if known else 1.0 if rank == min(reports) else math.inf
             most_s = math.inf if each.is_settled else max(1, units) * min(known, default=math.inf)  # so it is timed
             times = min(each.whole_s or guess_s, most_s), min(each.cut_s or guess_s, most_s)
-            if dealer.settings.quotas:
-                times = (min(known, default=1.0) * each.processes / dealer.settings.quota_of(rank),) * 2
             machines.append(Machine(rank, int(each.processes), int(each.batch_size), *times))
-        dealer.agreed.is_guess = not known and len(reports) > 1
         return machines
 
     def _useless(self, machines: list[Machine], reports: dict[int, Report]) -> dict[int, str]:
