@@ -53,8 +53,18 @@ def _as_code(name: str) -> str:
 
 
 def _as_text(text: str) -> str:
-    text = re.sub(r"\[default: \(?(.*?)\)?\]$", r"Default: \1", " ".join(text.split()))
+    text = " ".join(text.split())
+    if found := re.fullmatch(r"(.*) \[((?:default: |required|\d*<?=?x[<>]).*)\]", text):
+        text = " ".join([found[1], *map(_as_sentence, found[2].split("; "))])
     return re.sub(r"([|*<$])", r"\\\1", text)
+
+
+def _as_sentence(note: str) -> str:
+    """Reword a default, a range or the word "required", which Typer puts in brackets."""
+    note = re.sub(r"default: \((.*)\)", r"default: \1", note)
+    note = re.sub(r"^x>=", "at least ", note)
+    note = re.sub(r"(.*)<=x<=", r"from \1 to ", note)
+    return f"{note[0].upper()}{note[1:]}."
 
 
 def main() -> None:

@@ -34,6 +34,7 @@ PLACE = "tcp://HOST:PORT/NAME, a bucket such as s3://BUCKET/NAME, or a shared fo
 EXAMPLE = "distsgd join tcp://HOST:29500/run-1 --machines 2 -- python train.py"
 EXAMPLES = {"start": "distsgd start -- python train.py", "join": EXAMPLE}  # of the commands that train
 BATCH = "split the script's batch between the machines, or grow it with each"
+LISTENS = "PORT, or HOST:PORT to listen on one address only"
 OUTPUT = "a new NAME.pt or NAME.safetensors, or NAME/ for a folder that from_pretrained opens"
 ADDRESS = re.compile(r"([\w.-]+:\d{2,5}|\d+(\.\d+){3})(/.*)?")
 SET_BY_JOIN = "elastic", "rank", "workers", "worker", "method"
@@ -60,7 +61,8 @@ def parser() -> argparse.ArgumentParser:
     usage = "distsgd start [PLACE] [flags] -- COMMAND"
     start = command("start", "train at once, and print the line for other machines", usage=usage, epilog=first)
     usage = "distsgd join PLACE [flags] -- COMMAND"
-    join = command("join", "start a training command on this machine, as one of several", usage=usage, epilog=EXAMPLE)
+    grows = f"If `{EXAMPLE}` begins a run, its batch grows. To keep the script's batch, begin with `distsgd start`."
+    join = command("join", "start a training command on this machine, as one of several", usage=usage, epilog=grows)
     status = command("status", "show each machine's state, step, speed and link")
     stop = command("stop", "make all machines save at one step and exit; the same start or join continues")
     fetch = command("fetch", "write the newest model to a file or a folder, during the training or after it")
@@ -81,7 +83,7 @@ def parser() -> argparse.ArgumentParser:
     status.add_argument("--format", choices=["table", "json"], default="table", help="of the output (default: table)")
     stop.add_argument("--machine", type=int, metavar="RANK", help="retire only this machine; the others go on")
     fetch.add_argument("--output", "-o", default="model.pt", help=f"{OUTPUT} (default: model.pt)")
-    serve.add_argument("address", nargs="?", default="29500", help="PORT, or HOST:PORT to listen on one address only")
+    serve.add_argument("address", nargs="?", default="29500", help=f"{LISTENS} (default: 29500)")
     serve.add_argument("--folder", type=Path, help="keep records and final models here (default: a temporary folder)")
     return main
 
@@ -93,7 +95,7 @@ def _add_training_flags(each: argparse.ArgumentParser) -> None:
     each.add_argument("--own-files", action="store_true", help="an added machine also writes files and uploads")
     restarts = "restart a crashed command so often without progress (default: 5)"
     each.add_argument("--restarts", type=int, default=5, metavar="N", help=restarts)
-    pause = "the most seconds between two checkpoints (default: 600)"
+    pause = "the seconds between two checkpoints, but at least 20 times as long as a save takes (default: 600)"
     each.add_argument("--save-every", type=float, default=600, metavar="S", help=pause)
     each.add_argument("--folder", type=Path, default=Path(".distsgd"), help="for checkpoints (default: .distsgd)")
 

@@ -43,7 +43,7 @@ class Reading:
     def note_labels(self, names: Collection[str], place: object) -> None:
         for name in names:
             if (folded(name) in LABELS or "label" in folded(name)) and name != self.match(names):
-                what = "this run trains a LANGUAGE MODEL on the texts. To train a classifier, see docs/start.md"
+                what = "this run trains a LANGUAGE MODEL on the texts. For a classifier, see docs/own-loop.md#trainer"
                 self.note(f"the column {folded(name)} is ignored: {what}", place)
 
     def match(self, names: Collection[str]) -> str | None:

@@ -8,7 +8,7 @@ notes:
       the paper's system; gossip/systems is. Here the server's link is saturated on any number of nodes. With
       cost=resnet50_v100, sending a model (82 ms) takes longer than a gradient (68 ms) from 32 nodes on, so the messages
       of gossip_push queue up. With 47 MB on 100 Gbit/s InfiniBand they do not, and all-reduce still reaches 75 % first
-      (results/gossip_fast_network.md).
+      (results/methods/gossip_fast_network.md).
   - virtual: With cost=resnet50_v100_fp32, the messages queue up from 16 nodes on. These runs use the learning rates
       that were tuned with cost=resnet50_v100, and leave out 64 nodes.
   - virtual: The all-reduce begins after the backward pass, as was usual in 2016. gossip/assumptions also has runs with
