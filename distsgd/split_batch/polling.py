@@ -44,6 +44,7 @@ def of_first(stepper: Stepper, numbers: Tensor) -> Tensor:
         first = min(marks)
         own = numbers if stepper.worker.rank == first else numbers.new_zeros(int(marks[first][0]))
         with stepper.watch:
+            total: Tensor
             _, total, present = transport.sum_now(own)
             if transport.local.all(first in present):
                 return total

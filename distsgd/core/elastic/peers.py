@@ -46,7 +46,7 @@ class PresentPeers:
         rank = self.transport.worker.rank * self.local.stride + self.local.rank
         label = torch.tensor([rank], dtype=torch.int64, device="cpu").view(row.dtype)
         found = self.transport.sum_now(self.local.rows(torch.cat([label, row])), "gather", ranks=self.ranks)
-        rows = found.total.view(-1, len(label) + len(row))
+        rows = found.joined().total.view(-1, len(label) + len(row))
         return {int(each[: len(label)].clone().view(torch.int64)): each[len(label) :] for each in rows}
 
     def gather(self, value: Any) -> dict[int, Any]:
@@ -69,6 +69,7 @@ class PresentPeers:
         x = x.to(torch.promote_types(x.dtype, torch.float32), copy=of_processes)
         if of_processes:
             self.local.average(x)
+        total: Tensor
         _, total, present = self.transport.sum_now(x, kind, ranks=self.ranks)
         return total.to(x.device) / len(present)
 
@@ -88,6 +89,7 @@ class PresentPeers:
     def of_first(self, x: Tensor, of_processes: bool) -> Tensor:
         """Return the x of the first counterpart, or of the first of all processes."""
         own = (self.local.of_first(x.cpu()) if of_processes else x).view(torch.uint8)
+        total: Tensor
         while True:
             first = self.processes()[0] // self.local.stride
             _, total, present = self.transport.sum_now(own * (self.transport.worker.rank == first), ranks=self.ranks)

@@ -32,7 +32,7 @@ def capture(
     return apart | {
         "state": encoded,
         "counters": [step, exchanges],
-        "last_sum": [*map(tuple, sums)],  # another member may still ask for them
+        "last_sum": [tuple(each.joined()) for each in sums],  # another member may still ask for them
         "gradient_order": transport.gradient_order,
         "usual_sizes": dict(transport.guard.usual),
         "missed": asdict(worker.missed),

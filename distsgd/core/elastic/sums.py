@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import takewhile
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import torch
 from torch import Tensor
@@ -25,18 +25,23 @@ Place = tuple[int, int]  # the step, and the number of the sum within that step
 Kind = Literal["vector", "gradient", "exact", "gather"]
 """How a sum rounds: like gloo; like DDP, which scales each part first; or like the simulator, in rank order.
 
-"gather" adds nothing, and puts the parts one after the other.
+"gather" adds nothing. Its total is the list of the parts, because joining them would take their memory twice.
 """
 
 
 class Sum(NamedTuple):
     place: Place
-    total: Tensor  # on the CPU. For a gradient it is the mean. It must not be changed
+    total: Any  # a tensor on the CPU, or a list of parts. For a gradient it is the mean. It must not be changed
     present: list[int]
 
     def rows(self) -> dict[int, Tensor]:
         """Return the parts that were gathered, by rank."""
-        return dict(zip(self.present, self.total.view(len(self.present), -1), strict=True))
+        parts = self.total if isinstance(self.total, list) else self.total.view(len(self.present), -1)
+        return {rank: part.flatten() for rank, part in zip(self.present, parts, strict=True)}
+
+    def joined(self) -> "Sum":
+        """Return it as it is sent and stored, with any parts one after the other in one tensor."""
+        return self._replace(total=torch.cat(self.total)) if isinstance(self.total, list) else self
 
 
 @dataclass(eq=False)
@@ -181,11 +186,13 @@ class Sums:
             self._attempt(each, view)
         return self._find() if outdated else None
 
-    def _advance(self, each: OpenSum, parts: list[Tensor]) -> Tensor | None:
+    def _advance(self, each: OpenSum, parts: list[Tensor]) -> Tensor | list[Tensor] | None:
         """End a round. Return the total if it was the last."""
         count, index = len(each.present), each.present.index(self.membership.rank)
         parts.insert(index, each.own.pop())
-        if each.kind == "gather" or each.awaited == "sum":
+        if each.kind == "gather":
+            return parts
+        if each.awaited == "sum":
             return torch.cat(parts)
         if each.kind == "gradient":  # the sender would need a copy for this, as long as its message is under way
             parts = [x * (1 / count) if i == index else x.mul_(1 / count) for i, x in enumerate(parts)]
@@ -222,7 +229,7 @@ class Sums:
             del peer.inbox[key]
             is_shared = self.membership.works_with(peer.name) and not self.membership.is_left_out
             if key[0] == "part" and is_shared:  # or it would send a sum of only its own values
-                result = next((each[1:] for each in self.kept(key[1]) if each.place == key[2:4]), ())
+                result = next((each.joined()[1:] for each in self.kept(key[1]) if each.place == key[2:4]), ())
                 self.membership.links.send(peer.name, ("answer", *key[1:]), result)
 
     def _forget(self, group: str) -> None:

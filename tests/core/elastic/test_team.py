@@ -144,6 +144,23 @@ def test_sums_that_overlap_agree_whenever_a_member_dies(tmp_path, size, number):
     assert present == [0, *range(2, size)]
 
 
+@pytest.mark.parametrize("number", [1, 2, 3, 4])
+def test_gathered_rows_agree_whether_they_come_from_each_member_or_in_an_answer(tmp_path, number):
+    def gathered(team):
+        sums = Sums(team)
+        with contextlib.suppress(Dying):
+            found = [sums.of(torch.full((2,), 10 * step + team.rank), range(3), step, "gather") for step in range(3)]
+            assert all(each.joined().total.tolist() == torch.cat([*each.rows().values()]).tolist() for each in found)
+            return [{rank: row.tolist() for rank, row in each.rows().items()} for each in found]
+
+    with teams(tmp_path, 3) as (pool, members):
+        die_before_message(members[1], number)
+        first, second = filter(None, pool.map(gathered, members))
+    assert first == second
+    assert first == [{rank: [10 * step + rank] * 2 for rank in rows} for step, rows in enumerate(first)]
+    assert [*first[-1]] == [0, 2]
+
+
 def test_results_are_kept_until_a_member_that_is_several_sums_behind_has_them(tmp_path):
     with teams(tmp_path, 3) as (pool, members):
         send, sums = members[2].links.send, [*map(Sums, members)]
