@@ -92,6 +92,12 @@ class Forking:
 _FORKING = {}
 
 
+def close_servers():
+    """They hold about 1 GB for each interpreter."""
+    while _FORKING:
+        _FORKING.popitem()[1].close()
+
+
 def forked(words, variables):
     """Return a command whose script is forked, if its interpreter is one of `python_with`. Code after -c never is."""
     if "-c" in words:
