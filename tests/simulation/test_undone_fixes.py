@@ -53,7 +53,7 @@ FIXES = {  # the function, its text with and without the fix, a scenario, and th
         "an older state has won",
     ),
     "a newcomer gets the last sums": (
-        (snapshot, "capture", "[*map(tuple, sums)]", "[]"),
+        (snapshot, "capture", "[tuple(each.joined()) for each in sums]", "[]"),
         Scenario.of(104),
         "a healthy worker has failed",
     ),
