@@ -4,6 +4,7 @@ import re
 import textwrap
 
 import pytest
+import torch
 from environments import python_with
 from test_split_adapters import EXACT, alone, assert_own_result
 
@@ -166,3 +167,24 @@ def test_a_hidden_batch_norm_keeps_small_batches_whole(machines, kind):
     first, second = (machines.join(words, *PAIR) for _ in range(2))
     assert machines.ends(first, second) == [0, 0], machines.outputs
     assert {*map(len, first.batches + second.batches)} == {4}
+
+
+MOVING_AVERAGE = """
+import time
+ema = torch.optim.swa_utils.AveragedModel(model, use_buffers=True)
+model.register_forward_pre_hook(lambda _, inputs: time.sleep(0.01 * len(inputs[0])))
+"""
+
+
+@pytest.mark.parametrize("quotas", [(), ("--set", "quotas=[2,1]")], ids=["led", "lockstep"])
+def test_all_machines_end_with_the_first_ones_statistics_in_a_moving_average(machines, quotas):
+    step = f"{STEP}\nema.update_parameters(model)\nown = copy.deepcopy(ema.state_dict())"
+    words = written(machines, step, layer="nn.BatchNorm1d(8)", size=24)
+    file = machines.folder / "train.py"
+    text = file.read_text().replace("\noptimizer = ", f"{MOVING_AVERAGE}optimizer = ")
+    text = text.replace("range(3)", "range(8)").replace("losses], ", "ema.state_dict()], ")
+    file.write_text(f"import copy{text}torch.save(own, 'own.pt')")
+    first, second = (machines.join(words, *EXACT, "--machines", "2", *quotas) for _ in range(2))
+    _, saved = machines.one_result(first, second)
+    torch.testing.assert_close(saved, torch.load(first.folder / "own.pt"), rtol=0, atol=0)
+    assert "cuts the batches" in second.output

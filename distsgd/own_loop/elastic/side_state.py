@@ -11,7 +11,9 @@ from torch import Tensor
 from distsgd.core.elastic.packing import State
 from distsgd.core.elastic.peers import PresentPeers
 from distsgd.own_loop.elastic.finding_copies import Found, search
+from distsgd.own_loop.gradients.wrappers import keeps_statistics
 from distsgd.own_loop.mean_model.averaging import average_copies
+from distsgd.own_loop.mean_model.comparing import Kind
 from distsgd.own_loop.ranks.together import say
 from distsgd.own_loop.script.fingerprints import fingerprint
 from distsgd.own_loop.script.flat_model import local, reshard
@@ -75,13 +77,18 @@ class SideState:
         self._unplaced = {}
 
     def average(self) -> None:
-        """Give the copies of the model the workers' mean, for good. Later means of a moving average stay the same."""
+        """Give the copies of the model the workers' mean, for good. Later means of a moving average stay the same.
+
+        With a split batch and equal weights, the first machine's copies are the script's own. The others take its
+        running statistics, because theirs follow their own samples.
+        """
         peers = self.stepper.worker.peers
         if self.variables is None or not isinstance(peers, PresentPeers):
             return
         method = self.stepper.method
-        if self.stepper.reduction.is_split and (method.keeps_workers_equal or method.steps_ahead):
-            return  # the owner's copies are the script's own
+        are_equal = self.stepper.reduction.is_split and (method.keeps_workers_equal or method.steps_ahead)
+        if are_equal and not self._statistics_may_differ():
+            return
         found = self._search()
         own = {path: [len(each.tensors), self._has_changed(path, each)] for path, each in found.items()}
         with self.stepper.watch:
@@ -91,9 +98,16 @@ class SideState:
                 self._say(f"finds that the training changes the buffers of {path}. They MAY DIFFER between workers")
             elif all(path in each and each[path][0] == own[path][0] for each in tables):
                 self._say(f"takes {path} for a moving average of the model, and keeps it equal on all workers")
-                average_copies(self.stepper, [found[path].tensors])
+                if are_equal:
+                    average_copies(self.stepper, [found[path].buffers], Kind.BROADCAST)
+                else:
+                    average_copies(self.stepper, [found[path].tensors])
             else:
                 self._say(f"CANNOT AVERAGE the moving average {path}, because not all processes have it")
+
+    def _statistics_may_differ(self) -> bool:
+        modules = self.stepper.flat.model.modules()
+        return self.stepper.worker.size > 1 and any(map(keeps_statistics, modules))
 
     def _search(self) -> dict[str, Found]:
         if self.variables is None:

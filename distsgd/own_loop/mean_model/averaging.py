@@ -137,10 +137,10 @@ def _average(stepper: Stepper, x: Vector) -> Vector:
         return average_in_place(x, start, worker.size, worker.mesh.per_worker, worker.may_lose_workers)
 
 
-def average_copies(stepper: Stepper, copies: Sequence[Copy]) -> list[tuple[Tensor, Tensor]]:
+def average_copies(stepper: Stepper, copies: Sequence[Copy], kind: Kind = Kind.FROZEN) -> list[tuple[Tensor, Tensor]]:
     """Put the workers' mean into these objects, and return the changed tensors with their old values.
 
-    All processes must call this.
+    With the `kind` BROADCAST, they get the first worker's values instead. All processes must call this.
     """
     named = {str(number): each for number, each in enumerate(tensors_of(copies, stepper.flat))}
     if not named:
@@ -148,8 +148,8 @@ def average_copies(stepper: Stepper, copies: Sequence[Copy]) -> list[tuple[Tenso
     with stepper.watch:
         stepper.worker.peers.check(COPIES, "average", map(local, named.values()))
         sharded = is_sharded(stepper.flat.parameters[0])  # a copy may then hold the results of `to_local()`
-        entries = unequal(stepper, [Entry(name, Kind.FROZEN, each, sharded) for name, each in named.items()])
-        require(all(each.kind is Kind.FROZEN for each in entries), "copies", ..., "have other shapes on other ranks")
+        entries = unequal(stepper, [Entry(name, kind, each, sharded) for name, each in named.items()])
+        require(all(each.kind is kind for each in entries), "copies", ..., "have other shapes on other ranks")
         changed = []
         for name, mean in _merged(stepper, entries, is_exact=False):
             changed.append((tensor := local(named[name]), tensor.clone()))
