@@ -8,10 +8,11 @@ It needs no network, and exits with 1 if a result is wrong. programs/rows.py lis
     accelerate/, diffusers/, evaluate/, pytorch-lightning/, sentence-transformers/, transformers/,
     examples/ (PyTorch's), minGPT/, nanoGPT/, pytorch-image-models/, tutorials/ (PyTorch's), vision/
                                their repositories; only the examples and evaluate's metrics are used
-    packages/common/           what the programs import and this Python lacks, such as diffusers, evaluate and minGPT
+    packages/common/           what the programs import and this Python lacks, such as diffusers, evaluate and minGPT.
+                               Lightning's example needs a jsonargparse below 5
     packages/old-accelerate/   Accelerate 0.34
     packages/audio/            datasets 3.6 and librosa, which read audio without FFmpeg
-    packages/llamafactory/     LLaMA-Factory, and the versions that it requires
+    packages/llamafactory/     LLaMA-Factory, the versions that it requires, and kernels 0.12
     packages/ultralytics/      ultralytics, and what it imports. Only --start runs it, minGPT and the tutorial
 
 WORK/PROGRAM/{alone,ddp,join,start}/ holds each machine's log, files and recorded steps. Only the last two are

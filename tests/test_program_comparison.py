@@ -129,6 +129,12 @@ def test_times_speeds_bars_paths_and_own_lines_do_not_count() -> None:
     assert numbers_in_csv("epoch,time,train/box_loss\n1,2.5,6\n2,5.1,\n") == {"train/box_loss": [6]}
 
 
+def test_a_score_counts_although_it_follows_a_bar_on_its_line() -> None:
+    line = "[INFO] epoch 1: perplexity: 28.5\n"
+    for bar in " 64%|### | 61/96 [00:18<00:04,  7.36it/s]", " 1%|  | 1/96 [00:04<07:06,  4.49s/it, loss=3]":
+        assert numbers_in_text(f"\r{bar}{line}") == numbers_in_text(line) == {"perplexity": [28.5]}
+
+
 def test_the_longest_copy_of_a_log_counts(tmp_path: Path) -> None:
     for step, losses in (9, [3]), (10, [3, 2]):
         folder = tmp_path / f"machine-0/out/checkpoint-{step}"

@@ -18,6 +18,7 @@ NAMED_NUMBER = re.compile(  # such as "val loss 2.3", "'loss': '2.3'", or "Acc@1
     rf"((?:train |val |test )?[A-Za-z][\w@/]*)['\"]?[:= ] *['\"]?({NUMBER})(?: +\( *({NUMBER})\))?"
 )
 PROGRESS_BAR = re.compile(r"%\||━|it/s|s/it")
+TQDM_BAR = re.compile(r"^.*(?:it/s|s/it)[^]]*\]")  # it ends no line, so the program's next words may follow it
 OWN_LINE = re.compile(r"distsgd[: ].*")  # it may follow a progress bar
 PARTIAL = re.compile(r"distsgd: these values of the script have covered only this machine's samples: (.+)")
 INEXACT = re.compile(r"distsgd: the training is not exact: .*?, because (.+)")
@@ -48,7 +49,8 @@ def output_of(printed: str, logged: Numbers) -> Output:
 def numbers_in_text(text: str) -> Numbers:
     """The first word of a line is part of each name, because it often tells training from evaluation."""
     numbers = defaultdict(list)
-    for line in OWN_LINE.sub("", text).splitlines():
+    for whole_line in OWN_LINE.sub("", text).splitlines():
+        line = TQDM_BAR.sub("", whole_line)
         if PROGRESS_BAR.search(line):
             continue
         first_word = "".join(re.findall(r"^\s*([A-Za-z]+)\b", line))
