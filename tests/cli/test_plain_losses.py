@@ -172,17 +172,23 @@ def test_a_hidden_batch_norm_keeps_small_batches_whole(machines, kind):
 MOVING_AVERAGE = """
 import time
 ema = torch.optim.swa_utils.AveragedModel(model, use_buffers=True)
+ema_state = copy.deepcopy(model.state_dict())
 model.register_forward_pre_hook(lambda _, inputs: time.sleep(0.01 * len(inputs[0])))
 """
+UPDATE = """
+ema.update_parameters(model)
+for name, value in model.state_dict().items():
+    if value.is_floating_point():
+        ema_state[name].lerp_(value, 0.1)
+own = copy.deepcopy(ema.state_dict() | ema_state)"""
 
 
 @pytest.mark.parametrize("quotas", [(), ("--set", "quotas=[2,1]")], ids=["led", "lockstep"])
 def test_all_machines_end_with_the_first_ones_statistics_in_a_moving_average(machines, quotas):
-    step = f"{STEP}\nema.update_parameters(model)\nown = copy.deepcopy(ema.state_dict())"
-    words = written(machines, step, layer="nn.BatchNorm1d(8)", size=24)
+    words = written(machines, STEP + UPDATE, layer="nn.BatchNorm1d(8)", size=24)
     file = machines.folder / "train.py"
     text = file.read_text().replace("\noptimizer = ", f"{MOVING_AVERAGE}optimizer = ")
-    text = text.replace("range(3)", "range(8)").replace("losses], ", "ema.state_dict()], ")
+    text = text.replace("range(3)", "range(8)").replace("losses], ", "ema.state_dict() | ema_state], ")
     file.write_text(f"import copy{text}torch.save(own, 'own.pt')")
     first, second = (machines.join(words, *EXACT, "--machines", "2", *quotas) for _ in range(2))
     _, saved = machines.one_result(first, second)

@@ -25,7 +25,6 @@ class Found(NamedTuple):
     is_copy: bool
     is_average: bool  # by its name or its class
     attributes: dict[str, Any]  # of the moving average that holds it. They may count its updates
-    buffers: list[Tensor]  # those of the tensors that are a module's buffers
 
 
 def search(variables: Mapping[str, Any], flat: FlatModel) -> dict[str, Found]:
@@ -48,12 +47,11 @@ def search(variables: Mapping[str, Any], flat: FlatModel) -> dict[str, Found]:
         common = (shapes & Counter(each.shape for each in tensors)).total()
         is_part = (is_average or bool(holder)) and common > len(tensors) / 4  # the rest may be buffers
         is_copy = common == shapes.total() or is_part
-        buffers = [each for each in _buffers_of(value) if _address(each) not in addresses]
         if not is_copy:
-            tensors = buffers
+            tensors = [each for each in _buffers_of(value) if _address(each) not in addresses]
         if tensors:
             addresses.update(map(_address, tensors))
-            found[path] = Found(tensors, is_copy, is_average or bool(holder), holder or attributes, buffers)
+            found[path] = Found(tensors, is_copy, is_average or bool(holder), holder or attributes)
         elif path.count(".") < DEPTH - 1 + is_average:
             parts = {str(name): each for name, each in (attributes or _items_of(value, is_average)).items()}
             queue.extend((f"{path}.{name}", parts[name], attributes if is_average else {}) for name in sorted(parts))

@@ -80,14 +80,15 @@ class SideState:
         """Give the copies of the model the workers' mean, for good. Later means of a moving average stay the same.
 
         With a split batch and equal weights, the first machine's copies are the script's own. The others take its
-        running statistics, because theirs follow their own samples.
+        running statistics, because theirs follow their own samples. Their shapes tell them, also in a list.
         """
         peers = self.stepper.worker.peers
         if self.variables is None or not isinstance(peers, PresentPeers):
             return
         method = self.stepper.method
         are_equal = self.stepper.reduction.is_split and (method.keeps_workers_equal or method.steps_ahead)
-        if are_equal and not self._statistics_may_differ():
+        shapes = {each.shape for _, module, each in self.stepper.flat.buffers() if keeps_statistics(module)}
+        if are_equal and (not shapes or self.stepper.worker.size == 1):
             return
         found = self._search()
         own = {path: [len(each.tensors), self._has_changed(path, each)] for path, each in found.items()}
@@ -99,15 +100,12 @@ class SideState:
             elif all(path in each and each[path][0] == own[path][0] for each in tables):
                 self._say(f"takes {path} for a moving average of the model, and keeps it equal on all workers")
                 if are_equal:
-                    average_copies(self.stepper, [found[path].buffers], Kind.BROADCAST)
+                    statistics = [each for each in found[path].tensors if each.shape in shapes]
+                    average_copies(self.stepper, [statistics], Kind.BROADCAST)
                 else:
                     average_copies(self.stepper, [found[path].tensors])
             else:
                 self._say(f"CANNOT AVERAGE the moving average {path}, because not all processes have it")
-
-    def _statistics_may_differ(self) -> bool:
-        modules = self.stepper.flat.model.modules()
-        return self.stepper.worker.size > 1 and any(map(keeps_statistics, modules))
 
     def _search(self) -> dict[str, Found]:
         if self.variables is None:
