@@ -14,7 +14,6 @@ from dataclasses import dataclass, field
 import torch
 
 from distsgd.algorithms.worker import Handle, Vector, Worker
-from distsgd.positional import also_by_position
 
 ROUNDING = 0.5 - 1e-6
 """Just below one half, so that rounding errors of the clock do not matter at a share of exactly 1/2."""
@@ -49,7 +48,6 @@ def loop_of(worker: Worker) -> Loop:
     return getattr(worker, "loop", None) or Loop(worker)
 
 
-@also_by_position("untimed", "speeds", "last_steps")
 @dataclass
 class Pace:
     """One worker's pace. It is part of the method's state."""

@@ -1,7 +1,6 @@
 """Check a composed configuration, derive values from it, and write it as config.yaml. Nothing here imports torch."""
 
-from collections.abc import Callable, Mapping, Sequence
-from operator import attrgetter
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from omegaconf import DictConfig, OmegaConf
@@ -139,33 +138,21 @@ def _check_positive(key: str, value: Any, problem: str) -> None:
     require(value < 1e6, key, value, "is too large", "use a positive number below 1e6")
 
 
-def _function_of(attribute: str) -> Callable[..., Any]:
-    return lambda config: attrgetter(attribute)(Config(config))
-
-
-# Released code calls these attributes of `Config` as functions.
-simulated, emulated = _function_of("launcher.simulated"), _function_of("launcher.emulated")
-on_slurm, has_cluster = _function_of("launcher.on_slurm"), _function_of("launcher.has_cluster")
-timing_only, shares_work, global_batch_size = map(_function_of, ("timing_only", "shares_work", "global_batch_size"))
-workers, gpus_per_worker, ranks = map(_function_of, ("workers", "gpus_per_worker", "ranks"))
-servers, processes = map(_function_of, ("servers", "processes"))
-
-
 def time_as_for(config: Settings) -> str | None:
     """Return the workload whose time is simulated, such as "ResNet-50 on V100". None means the trained model."""
-    cost = Settings.of(config).cost
+    cost = config.cost
     modelled = cost["message_bytes"] is not None or cost["seconds_per_gradient"] is not None
     return cost["of"] or ("work of a given cost" if modelled else None)
 
 
 def iterations(config: Settings, per_epoch: int) -> int:
     """Return the total number of steps per worker."""
-    return round(Settings.of(config).epochs * per_epoch)
+    return round(config.epochs * per_epoch)
 
 
 def scaled_lr(config: Config) -> float:
     """Return `optimizer.lr`, or else reference_lr x batch / 256 (the linear-scaling rule, Goyal et al. 2017)."""
-    optimizer = Settings.of(config).optimizer
+    optimizer = config.optimizer
     if optimizer.get("lr") is not None:
         return float(optimizer["lr"])
     if optimizer.get("reference_lr") is None:
@@ -183,7 +170,7 @@ def known_lr(config: Settings) -> float | None:
 
 def follows_rule(config: Settings) -> bool:
     """Return whether the learning rate follows the linear-scaling rule."""
-    optimizer = Settings.of(config).optimizer
+    optimizer = config.optimizer
     return optimizer.get("lr") in (None, known_lr(config | {"optimizer": optimizer | {"lr": None}}))
 
 

@@ -30,7 +30,7 @@ def uses(config: Settings, *classes: str) -> bool:
 
 def decays(config: Settings) -> bool:
     """Return whether the run trains with weight decay."""
-    return not Settings.of(config).timing_only and bool(config["optimizer"].get("weight_decay"))
+    return not config.timing_only and bool(config["optimizer"].get("weight_decay"))
 
 
 def decoupled(config: Settings) -> bool:
@@ -76,7 +76,6 @@ def method_as_begun(config: Settings) -> dict[str, Any]:
 
 def evaluates_meanwhile(config: Settings) -> bool:
     """Return whether the run is evaluated before its end."""
-    config = Settings.of(config)
     if config.evaluation.every_steps is None:
         return config.steps is not None or config.evaluation.every < config.epochs
     return config.steps is None or config.evaluation.every_steps < config.steps
@@ -113,7 +112,7 @@ OF_MODEL = {
 
 def concerning(config: Settings) -> list[str]:
     """Return the names of the corrections that apply to a run."""
-    return [each.name for each in CORRECTIONS if each.concerns(Settings.of(config))]
+    return [each.name for each in CORRECTIONS if each.concerns(config)]
 
 
 def wrong(names: list[str]) -> str:

@@ -17,7 +17,7 @@ from distsgd.core.conf.build import renamed, targets
 from distsgd.core.conf.declarations import declared
 from distsgd.core.conf.yaml_files import read_yaml
 from distsgd.core.graphs import naming
-from distsgd.errors import as_typed as as_typed
+from distsgd.errors import as_typed
 from distsgd.runner.config import RATES, TUNE, follows_rule
 from distsgd.runner.corrections import OF_READING
 from distsgd.runner.schema import Settings
@@ -97,7 +97,7 @@ def inheritable(config: Settings, group: str) -> dict[str, Any]:
 def chosen(config: Settings, group: str) -> Any:
     """Return the name of a group's option, or of the class that replaces it: `model._target_=mynet.MyNet`."""
     option, node = config["choices"].get(group), config.get(group)
-    if group in WITHOUT_TRAINING and Settings.of(config).is_analytic:
+    if group in WITHOUT_TRAINING and config.is_analytic:
         return config["choices"]["problem"] if group == "dataset" else "vector"
     if not isinstance(node, dict) or not isinstance(node.get("_target_"), str):
         return option
@@ -162,7 +162,6 @@ def _hashed(values: dict[str, Any], defaults: dict[str, Any]) -> dict[str, Any]:
 
 def scoped(config: Settings) -> dict[str, dict[str, Any]]:
     """Return the values that may affect results, by their section of the ledger."""
-    config = Settings.of(config)
     groups = {f"{group}/{config.choices.get(group)}": _group_values(config, group) for group in active_groups(config)}
     groups |= {f"{group}/{option}": {} for group, option in WITHOUT_TRAINING.items() if config.timing_only}
     return {"": _top_values(config)} | groups
@@ -170,7 +169,6 @@ def scoped(config: Settings) -> dict[str, dict[str, Any]]:
 
 def content(config: Settings) -> dict[str, Any]:
     """Return what is hashed: the option of every group, and the values that differ from the ledger's defaults."""
-    config = Settings.of(config)
     hashed: dict[str, Any] = {"launcher": config.launcher.kind} | _hashed(_top_values(config), ledger()[""])
     for group in active_groups(config):
         defaults = ledger_entry(config, group) or inheritable(config, group)
@@ -208,7 +206,6 @@ def _one_spelling(value: Any) -> Any:
 
 def variant(config: Settings) -> str:
     """Return the method's settings that differ from its ledger entry, or all if it has none: "K2=32, S=4"."""
-    config = Settings.of(config)
     defaults = ledger_entry(config, "algorithm") or {"worker": "node"} | inheritable(config, "algorithm")
     changed = _changed(_group_values(config, "algorithm"), defaults)
     changed.pop("_target_", None)
@@ -254,7 +251,6 @@ def settings(config: Settings) -> str:
 
 def settings_told(config: Settings) -> list[str]:
     """Return the same as `settings`, as a list."""
-    config = Settings.of(config)
     hidden = {*ALWAYS, *PROVENANCE, "precision", *following_from_steps(config)}
     hidden |= {"evaluation.train_samples", "evaluation.model"} - {*config.typed} if config.is_analytic else set()
     changed = _changed(_top_values(config), ledger()[""])
@@ -285,7 +281,6 @@ def _changed_in(config: Settings, group: str) -> dict[str, Any]:
 
 def following_from_steps(config: Settings) -> set[str]:
     """Return the keys whose values in epochs were computed from steps or tokens."""
-    config = Settings.of(config)
     keys = {"epochs", "schedule.warmup_epochs"} if config.steps or config.tokens else set()
     if config.evaluation.every_steps:
         keys.add("evaluation.every")
@@ -313,6 +308,3 @@ def flat(node: Mapping[str, object], prefix: str = "") -> list[tuple[str, Any]]:
             is_named = key == "_target_" or isinstance(value, list)
             items.append((f"{prefix}{key}", renamed({key: value}, names.short)[key] if is_named else value))
     return items
-
-
-later, off_default = added_later, _changed  # their names in release 2

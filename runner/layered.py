@@ -10,8 +10,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from distsgd.core.layers import Layer as Layer
-from distsgd.core.layers import placed as placed
+from distsgd.core.layers import Layer
 from distsgd.core.torch_shortcuts import bare_step, quick_step, scale_all
 from distsgd.errors import ConfigError
 

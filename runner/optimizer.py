@@ -13,11 +13,11 @@ from torch import Tensor
 from distsgd.algorithms.compression.pieces import Sliced
 from distsgd.algorithms.worker import LateStep
 from distsgd.core.conf.build import build, locate
+from distsgd.core.layers import Layer
 from distsgd.core.optimizer_state import forgetting, rates_of, using_rates
 from distsgd.core.torch_shortcuts import bare_step, fused_sgd_step, without_compiler
-from distsgd.core.torch_shortcuts import spare_the_compiler as spare_the_compiler
 from distsgd.errors import require
-from distsgd.runner.layered import AdamW, Layer, Muon
+from distsgd.runner.layered import AdamW, Muon
 from distsgd.runner.pieces import pieces_of
 from distsgd.runner.schedules import Factors, Span, scheduler
 

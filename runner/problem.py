@@ -14,13 +14,12 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.algorithms.compression.scattered import Scattered, overlapping
+from distsgd.core.layers import Layer
 from distsgd.core.torch_shortcuts import runs_again
 from distsgd.models.layers import dropout_layers
 from distsgd.runner import autograd_graph, frozen
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.layered import Layer
-from distsgd.runner.losses import WithExtraLoss, counted, cross_entropy_in_float32, divisor, in_top5
-from distsgd.runner.losses import cross_entropy as cross_entropy
+from distsgd.runner.losses import WithExtraLoss, counted, cross_entropy, cross_entropy_in_float32, divisor, in_top5
 from distsgd.runner.precision import compiles, set_arithmetic, speedups_on
 from distsgd.runner.randomness import generator, seeded_torch
 from distsgd.runner.schema import Config
@@ -386,7 +385,7 @@ class Problem:
 
 def make_problem(config: Config, model: nn.Module, device: torch.device | str) -> Problem:
     """Build the problem with the speed-ups that the device supports. On a GPU, this sets torch's global switches."""
-    config, device = Config.of(config), torch.device(device)
+    device = torch.device(device)
     speedups = speedups_on(config, device)
     if device.type == "cuda":
         set_arithmetic(config, speedups)

@@ -13,7 +13,7 @@ import threading
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from distsgd.core.seeds import stream_seed as stream_seed
+from distsgd.core.seeds import stream_seed
 
 if TYPE_CHECKING:
     import torch
@@ -40,9 +40,6 @@ def seeded_torch(seed: int, purpose: str, *keys: int, device: str | torch.device
         if on_gpu:
             torch.cuda.manual_seed(stream_seed(seed, purpose, *keys))
         yield
-
-
-torchs_own = seeded_torch  # its name in release 2
 
 
 @contextlib.contextmanager

@@ -6,14 +6,13 @@ it is the tree that config.yaml stores and identities hash. Only composing and r
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Self, cast
+from typing import Any, Self
 
 from omegaconf import MISSING
 
 from distsgd.core.conf.build import Node as Node
-from distsgd.core.elastic.timing import DETECTION_S as DETECTION_S
+from distsgd.core.elastic.timing import DETECTION_S
 from distsgd.models import PRETRAINED
-from distsgd.positional import also_by_position
 
 Count = int | float | str | None
 """A whole number that may be written as 10k."""
@@ -61,7 +60,6 @@ class RecordingSchema:
     tracker: str | None = "none"
 
 
-@also_by_position("offload", "save_model")
 @dataclass
 class Schema:
     """Types of the top-level keys, checked by Hydra as they are typed. Groups bring their own keys."""
@@ -237,11 +235,6 @@ class Settings(_Attributes, dict[str, Any]):
     typed: Sequence[str] = ()  # the keys on the command line
     corrections: Sequence[str] = ()
     code: str | None = None  # the hash of the user's own code, once resolved
-
-    @classmethod
-    def of(cls, tree: Mapping[str, Any]) -> Self:
-        """Accept a plain dict as a configuration. Released functions begin with this."""
-        return cast("Self", tree) if isinstance(tree, Settings) else cls(tree)
 
     def __or__(self, changes: Mapping[str, Any]) -> Self:  # type: ignore[override]
         """Return a copy with other values for some top-level keys."""

@@ -31,7 +31,6 @@ from typing import Any
 
 import torch
 
-from distsgd.runner.config import global_batch_size
 from distsgd.runner.runs.folder import RunFolder
 
 HERE = Path(__file__).resolve().parent
@@ -98,7 +97,7 @@ def iteration_times(rows_file: Path) -> list[float]:
 def plain_loop(rows_file: Path, epochs: int, out: Path, stack: contextlib.ExitStack) -> subprocess.Popen[bytes]:
     """Start the hand-written loop with a run's configuration, and pause it once it trains."""
     config = RunFolder(rows_file.parent).config()
-    iterations = epochs * config["dataset"]["train_samples"] // global_batch_size(config)
+    iterations = epochs * config["dataset"]["train_samples"] // config.global_batch_size
     plain = started(sys.executable, str(HERE / "plain_ddp.py"), str(rows_file.parent), str(iterations), str(out))
     stack.callback(end, plain)
     assert plain.stdout is not None

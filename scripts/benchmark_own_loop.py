@@ -23,8 +23,8 @@ from torch.nn.parallel import DistributedDataParallel
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
 from distsgd import DistributedOptimizer, models
-from distsgd.runner.problem import cross_entropy
-from distsgd.runner.runtimes.real.processes import OWN_BUFFERS
+from distsgd.core.real.worker import OWN_BUFFERS
+from distsgd.runner.losses import cross_entropy
 
 PERIOD = 8  # DiLoCo's default
 IN_ROUNDS = "diloco", "sparseloco"

@@ -20,7 +20,8 @@ from configuring import options_of
 from distsgd.runner.commands.plan import cluster_overrides, cost_overrides
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.launchers import local
-from distsgd.runner.racing.candidates import ACCUMULATION, BY_SPEED, MOMENTUM, PERIOD, Candidate
+from distsgd.runner.planning.plan import ACCUMULATION
+from distsgd.runner.racing.candidates import BY_SPEED, MOMENTUM, PERIOD, Candidate
 from distsgd.runner.racing.race import Final, Limits, Race
 from distsgd.runner.racing.task import composed, make_task
 from distsgd.runner.racing.track import Track

@@ -27,7 +27,7 @@ import yaml
 
 from distsgd.runner import main as command_line
 from distsgd.runner.commands.tuning import tune
-from distsgd.runner.config import conf_dir
+from distsgd.runner.config import RATES, conf_dir
 from distsgd.runner.configuration.compose import compose_all
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.report.curves import mean_height, top1_curve
@@ -35,6 +35,7 @@ from distsgd.runner.runs.finding import read_run
 from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.runs.run import Run
 from distsgd.runner.studies import catalogue
+from distsgd.runner.studies.file_format import SCALES
 from distsgd.runner.tuning.lines import Lines
 from distsgd.runner.tuning.search import searches_of
 
@@ -47,7 +48,7 @@ Scores = dict[str, dict[float, list[float]]]
 
 def key_of(study: catalogue.Study, scale: str) -> str:
     """Return the learning-rate key that the study sweeps."""
-    return next(key for key in catalogue.RATES if f"{key}=" in " ".join(study.whole_lines(scale)[0]))
+    return next(key for key in RATES if f"{key}=" in " ".join(study.whole_lines(scale)[0]))
 
 
 def score_of(run: Run) -> float:
@@ -143,7 +144,7 @@ def write_finalists(
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("paper")
-    parser.add_argument("scale", choices=catalogue.SCALES)
+    parser.add_argument("scale", choices=SCALES)
     parser.add_argument("--finalists", metavar="SEEDS")
     parser.add_argument("--of", metavar="WORD", default="", help="with --finalists: only lines with this word")
     parser.add_argument("--trial", action="store_true", help="choose the rates of the study trial")
@@ -179,7 +180,7 @@ def record(study: catalogue.Study, scale: str, preset: str, rates: dict[str, flo
     """Write the rates of a preset to the paper's tuned.yaml."""
     path = conf_dir() / "experiment" / study.paper / "tuned.yaml"
     chosen = catalogue.tuned(study.paper) | {preset: rates}
-    if (key := key_of(study, scale)) != catalogue.RATES[0]:
+    if (key := key_of(study, scale)) != RATES[0]:
         chosen["key"] = key
     path.write_text(HEAD.format("" if "key" in chosen else " per 256 images") + yaml.safe_dump(chosen))
 

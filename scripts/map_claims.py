@@ -20,9 +20,10 @@ import torch
 
 from distsgd.runner.claims.answers import Answer
 from distsgd.runner.claims.assumptions import Conditions
+from distsgd.runner.claims.checks import CHECKS, Check
 from distsgd.runner.claims.evidence import Evidence
 from distsgd.runner.claims.outcomes import outcome_of, spanned
-from distsgd.runner.claims.register import CHECKS, Check, evidence_of, published
+from distsgd.runner.claims.register import evidence_of, published
 from distsgd.runner.claims.systems import LABELS
 from distsgd.runner.cluster import make
 from distsgd.runner.identity import VIRTUAL_GROUPS, ledger, ledger_entry

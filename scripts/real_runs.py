@@ -21,7 +21,6 @@ from gloo_processes import run_in_group
 
 from distsgd.algorithms.worker import Algorithm
 from distsgd.core.real.driver import iterates
-from distsgd.runner.config import ranks
 from distsgd.runner.configuration.factories import make_model
 from distsgd.runner.data import load
 from distsgd.runner.emulation.switch import Hosts
@@ -120,7 +119,7 @@ def take_turns(
 
     Each returned round has the keys (name, "run", turn), (name, "exchange", length) and (name, "all-reduce", length).
     """
-    [processes] = {ranks(config) for config in runs.values()}
+    [processes] = {config.ranks for config in runs.values()}
     measured = run_in_group(_take_turns, processes, runs, probed, rounds, turns, iterations, hosts=hosts)
     together = []
     for each in zip(*measured, strict=True):  # one round, by process

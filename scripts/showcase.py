@@ -15,13 +15,14 @@ from pathlib import Path
 from distsgd.runner.runs import archives
 from distsgd.runner.runs.run import Run
 from distsgd.runner.studies import catalogue
+from distsgd.runner.studies.file_format import SCALES
 from distsgd.runner.studies.study_runs import cells_of, found
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("paper")
-    parser.add_argument("scale", choices=catalogue.SCALES)
+    parser.add_argument("scale", choices=SCALES)
     parser.add_argument("--only-time", action="store_true", help="record only the time, and archive no runs")
     parser.add_argument("--results-dir", type=Path, default=Path("results"))
     parser.add_argument("--showcase", type=Path, default=Path("results/showcase"))

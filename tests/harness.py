@@ -9,7 +9,6 @@ import torch
 from rank_pool import run_processes
 from torch import Tensor
 
-from distsgd.runner.config import ranks
 from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.schema import Config
@@ -64,7 +63,7 @@ def collect(parts: Parts, steps: int | None) -> list[Tensor]:
 def run(*overrides: str, steps: int | None = None) -> Tensor:
     """Train on real processes and return all iterates, of shape (processes, steps, d)."""
     config = configure(*overrides)
-    return torch.stack([result["iterates"] for result in run_processes(trajectory, ranks(config), config, steps)])
+    return torch.stack([result["iterates"] for result in run_processes(trajectory, config.ranks, config, steps)])
 
 
 def simulated_run(*overrides: str, steps: int | None = None) -> Tensor:

@@ -10,9 +10,10 @@ from harness import configure
 from rank_pool import run_processes
 from torch import nn
 
-from distsgd.runner import data, weights_file
+from distsgd.core import weights_file
+from distsgd.core.real.store import default_store
+from distsgd.runner import data
 from distsgd.runner.launchers.planned_runs import open_folder
-from distsgd.runner.machine.halting import default_store
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.metrics import score_key
 from distsgd.runner.training.simulated_run import simulate

@@ -24,7 +24,7 @@ from distsgd.runner.optimizer import OURS
 
 ROOT = Path(__file__).parents[1]
 MAY_IMPORT = {
-    "algorithms": {"torch", "errors", "positional"},
+    "algorithms": {"torch", "errors"},
     "models": {"torch", "torchvision", "errors"},
     "runner": {"algorithms", "models"},
     "scripts": {"runner", "algorithms", "models"},
@@ -57,7 +57,7 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "studies": "data runs configuration report",
     "tuning": "runs configuration",
     "claims": "runs configuration report studies",
-    "planning": "data runs cluster configuration report runtimes training",
+    "planning": "data runs cluster configuration report training",
     "racing": "data runs cluster configuration report training launchers planning",
     "commands": "machine data runs cluster emulation configuration launchers report studies claims planning racing "
     "tuning",
@@ -142,7 +142,7 @@ def test_nothing_below_the_python_interfaces_imports_them():
 
 @pytest.mark.parametrize("folder", LIBRARY)
 def test_the_library_needs_only_torch_numpy_psutil_and_yaml(folder):
-    allowed = {"torch", "numpy", "psutil", "yaml", "algorithms", "errors", "positional", folder, *LIBRARY[folder]}
+    allowed = {"torch", "numpy", "psutil", "yaml", "algorithms", "errors", folder, *LIBRARY[folder]}
     for path in (ROOT / "distsgd" / folder).rglob("*.py"):
         assert not imported(path) - allowed - {ON_DEMAND.get(path.name)}, path
 
@@ -152,7 +152,7 @@ def test_each_framework_is_imported_only_by_its_own_integration():
     for path in (ROOT / "distsgd/integrations").rglob("*.py"):
         assert imported(path) & frameworks <= {path.parent.name}, path
         ours = {name.split(".")[2] for name in named(path) if name.startswith("distsgd.integrations.")}
-        assert ours & frameworks <= {path.parent.name} or "The released place" in path.read_text(), path
+        assert ours & frameworks <= {path.parent.name}, path
     for path in (ROOT / "distsgd/own_loop").rglob("*.py"):
         assert not imported(path) & {"integrations", *frameworks}, path
 
@@ -216,7 +216,6 @@ def test_no_module_needs_itself():
 def test_whoever_reports_or_launches_loads_no_torch():
     rooms = ("", "machine", "runs", "configuration", "launchers", "report", "studies", "claims", "commands")
     files = [path for room in rooms for path in sorted((ROOT / "runner" / room).glob("[a-z]*.py"))]
-    files = [path for path in files if named(path) != {"distsgd.runner.moved.forward"}]
     names = [".".join(path.relative_to(ROOT / "runner").with_suffix("").parts) for path in files]
     code = (
         "import importlib, sys\n"

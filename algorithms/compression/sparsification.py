@@ -20,7 +20,6 @@ from distsgd.algorithms.compression.number_types import narrowed, plus, widened
 from distsgd.algorithms.hashing import hashed_bits
 from distsgd.algorithms.worker import Group, Vector, Worker
 from distsgd.errors import ConfigError
-from distsgd.positional import also_by_position
 
 CPU = torch.device("cpu")
 LONG_ROW = 1 << 20  # up to this length, top-k uses torch.topk
@@ -46,7 +45,6 @@ class Sparse(Encoding):
         return max(1, round(self.kept * rows.shape[1]))
 
 
-@also_by_position("torch_topk")
 @dataclass
 class TopK(Sparse):
     """Sends the entries of the largest magnitude, with their indices.

@@ -11,8 +11,7 @@ from pathlib import Path
 
 from distsgd.core.elastic import seats
 from distsgd.core.elastic.rendezvous import Rendezvous
-from distsgd.core.elastic.seats import BEAT_S, Seats, key_of
-from distsgd.core.elastic.seats import living as living
+from distsgd.core.elastic.seats import BEAT_S, Seats, key_of, living
 from distsgd.core.environment import env
 from distsgd.core.files import Row, read_json, write_json
 from distsgd.core.meeting.liveness import rewritten

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from distsgd.cli import screen
 from distsgd.cli.own_folder import folders_of, record_in
-from distsgd.cli.seat import last_training as last_training
+from distsgd.cli.seat import last_training
 from distsgd.cli.terminal import duration, mapping, number, plain, say, table
 from distsgd.core.elastic.rendezvous import Rendezvous, is_fresh
 from distsgd.core.elastic.seats import SILENT_S, Seats, key_of, living

@@ -174,8 +174,6 @@ class Member(ABC):
             self._reserved_batch = self.batch_queue.take()
         return self._reserved_batch is not None
 
-    has_claim = reserve_batch  # the released name
-
     def next_batch(self) -> tuple[int, int]:
         """Take the next mini-batch. Return (slot, draw): its owner under an equal split, and its index."""
         if self.batch_queue is None:

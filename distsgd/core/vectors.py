@@ -6,7 +6,7 @@ from pathlib import Path
 from torch import Tensor
 
 from distsgd.algorithms.worker import Payload, Vector
-from distsgd.core.torch_shortcuts import is_untouched, lazy_copy, version
+from distsgd.core.torch_shortcuts import lazy_copy, version
 from distsgd.errors import RunFailedError
 
 RUNTIMES = tuple(str(Path(__file__).parents[1] / name) for name in ("core", "runner"))
@@ -32,6 +32,3 @@ def refuse_changed(x: Vector, since: int) -> None:
         f"{frame.f_code.co_filename}, line {frame.f_lineno}: x was changed in place between worker.gradient(x) and "
         "this await; await the gradient first, or change a copy: x = x.clone()"
     )
-
-
-all_as_they_are, is_as_given = snapshot, is_untouched  # the released names

@@ -8,9 +8,6 @@ from typing import Any
 from torch import Tensor, nn
 from torch.optim import Optimizer
 
-from distsgd.integrations.patching import patched as patched
-from distsgd.integrations.patching import surround as surround
-from distsgd.integrations.patching import surround_all as surround_all
 from distsgd.own_loop.method import AUTO
 from distsgd.participant.optimizer import DistributedOptimizer, participant_of
 from distsgd.participant.participant import Participant

@@ -4,7 +4,7 @@ from collections import deque
 from typing import Any, NamedTuple
 
 from distsgd.split_batch import quotas
-from distsgd.split_batch.attempt import Attempt as Attempt
+from distsgd.split_batch.attempt import Attempt
 from distsgd.split_batch.dealer import Dealer
 from distsgd.split_batch.exactness import Inexact
 from distsgd.split_batch.quotas import Deal

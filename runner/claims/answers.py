@@ -7,7 +7,6 @@ from dataclasses import asdict, dataclass, field, replace
 from functools import wraps
 from typing import Any, Literal, ParamSpec
 
-from distsgd.positional import also_by_position
 from distsgd.runner.claims.assumptions import COSTS
 from distsgd.runner.claims.evidence import SEEDS, Evidence, Values
 from distsgd.runner.claims.systems import LABELS
@@ -38,7 +37,6 @@ class Effect:
         return self.words.format(" to ".join(ends))
 
 
-@also_by_position("system", "effects")
 @dataclass(frozen=True)
 class Answer:
     """The result for one part of a claim, under one assumption about the cluster."""

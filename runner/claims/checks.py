@@ -3,7 +3,6 @@
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 
-from distsgd.positional import also_by_position
 from distsgd.runner.claims import diloco, ethernet, gossip, hier_avg, sasgd, sgp, systems
 from distsgd.runner.claims.answers import Answer, Combine, either, every
 from distsgd.runner.claims.evidence import Evidence
@@ -11,7 +10,6 @@ from distsgd.runner.claims.on_cluster import RealRuns
 from distsgd.runner.claims.systems import Systems
 
 
-@also_by_position("systems", "sizes", "explanation")
 @dataclass(frozen=True)
 class Check:
     """How to check a claim."""

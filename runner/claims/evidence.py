@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any
 
 from distsgd.core.conf.build import dotted
-from distsgd.positional import also_by_position
+from distsgd.errors import as_typed
 from distsgd.runner.errors import MissingRunsError
-from distsgd.runner.identity import as_typed, content, is_outside
+from distsgd.runner.identity import content, is_outside
 from distsgd.runner.report.curves import Heights, mean_height, not_before, time_to, top1_curve
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.finding import finished
@@ -76,8 +76,6 @@ class Values:
         spread = f" ± {statistics.stdev(values):{form}}" if len(set(values)) > 1 else ""
         return f"{earliest}{earliest and ' to '}{scale * self.mean:{form}}{spread}{unit and ' '}{unit}"
 
-    told = text  # the released name
-
 
 def by_seed(*sides: Values) -> dict[int, tuple[float, ...]]:
     """Pair up the values of the compared settings by seed. Seeds that one of them lacks are left out."""
@@ -92,7 +90,6 @@ def of_common_seeds(*sides: Values) -> list[Values]:
     return [Values({seed: side.of[seed] for seed in by_seed(*sides)}) for side in sides]
 
 
-@also_by_position("matches")
 @dataclass
 class Evidence:
     """The finished runs of a preset."""

@@ -9,13 +9,10 @@ from functools import cache, partial, reduce
 from pathlib import Path
 from typing import Any
 
-from distsgd.positional import also_by_position
 from distsgd.runner.claims import ethernet, on_cluster
 from distsgd.runner.claims.answers import Answer, Verdict, by_cost
 from distsgd.runner.claims.assumptions import Named
-from distsgd.runner.claims.checks import CHECKS as CHECKS
-from distsgd.runner.claims.checks import REAL_RUNS
-from distsgd.runner.claims.checks import Check as Check
+from distsgd.runner.claims.checks import CHECKS, REAL_RUNS, Check
 from distsgd.runner.claims.evidence import Evidence
 from distsgd.runner.claims.outcomes import Outcome, fewest_seeds, outcome_of
 from distsgd.runner.claims.systems import LABELS, PAPER
@@ -35,7 +32,6 @@ SCALE = "virtual"  # of the simulations that test the claims
 SMALL = "with a much smaller model"
 
 
-@also_by_position("about_time", "by_system", "explanation")
 @dataclass(frozen=True)
 class Judged:
     """A claim with its verdicts. `verdict` and `reason` are for the paper's own system, or the user's cluster."""

@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
 
+from distsgd.core.seeds import stream_seed
 from distsgd.runner.cluster.checks import FRACTION, NON_NEGATIVE, ONE_OR_MORE, SECONDS, check_numbers, is_number
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.randomness import stream_seed
 from distsgd.runner.runs.files import read_rows
 
 BLOCK = 256  # random times are drawn for this many steps at once

@@ -3,14 +3,12 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from distsgd.positional import also_by_position
 from distsgd.runner.cluster.checks import FRACTION, POSITIVE, SPEED, check_numbers
 from distsgd.runner.errors import ConfigError, require
 
 Pause = tuple[float, float, int]  # start, end, and the index of the paused worker within the reduction
 
 
-@also_by_position("compress_on", "compress_bandwidth", "gpu_memory_bandwidth")
 @dataclass
 class Cost:
     """Message size, compute time, gradient buckets and compression. conf/cost/none.yaml explains the settings."""

@@ -22,7 +22,6 @@ from functools import partial
 from statistics import fmean
 from typing import Any, Literal
 
-from distsgd.positional import also_by_position
 from distsgd.runner.cluster import doubling
 from distsgd.runner.cluster.checks import (
     BANDWIDTH,
@@ -33,7 +32,6 @@ from distsgd.runner.cluster.checks import (
     WINDOW,
     check_numbers,
 )
-from distsgd.runner.cluster.checks import is_number as is_number
 from distsgd.runner.cluster.rings import LIBRARIES, Ring
 from distsgd.runner.errors import require
 
@@ -114,7 +112,6 @@ def make_link(node: Any, key: str, base: Link | None = None) -> Link:
 LinkChange = Callable[[Link], Link]  # applies the failure plan to a link
 
 
-@also_by_position("add_bandwidth")
 @dataclass
 class Network:
     """All links of a cluster, and how long each is busy. conf/cluster/10gbe.yaml explains the settings.

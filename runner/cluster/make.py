@@ -33,7 +33,7 @@ def _require_keys(node: Node, path: str, *keys: str) -> None:
 
 
 def cost(config: Config) -> Cost:
-    node = {key: value for key, value in Config.of(config).cost.items() if key not in ("network", "frozen_bytes")}
+    node = {key: value for key, value in config.cost.items() if key not in ("network", "frozen_bytes")}
     _require_keys(node, "cost", "_target_", "of", "message_bytes", "seconds_per_gradient")
     # YAML reads 1e8 as a float, but it is a whole number of bytes.
     whole = {k: int(v) for k, v in node.items() if k.endswith("_bytes") and isinstance(v, float) and v.is_integer()}
@@ -48,19 +48,16 @@ def vector_bytes(cost: Cost, own: int | None) -> int:
 
 
 def workers_per_node(config: Config) -> int:
-    config = Config.of(config)
     return config.gpus_per_node // config.gpus_per_worker
 
 
 def server_nodes(config: Config) -> list[int]:
     """Return the node of each parameter server: node 0, or an extra node after those of the workers."""
-    config = Config.of(config)
     return [0 if config.server.placement == "beside_0" else config.nodes + shard for shard in range(config.servers)]
 
 
 def network(config: Config) -> Network:
     """Build the links, including the changes that the failure plan makes to them."""
-    config = Config.of(config)
     node, nodes, servers = config.cluster, config.nodes, server_nodes(config)
     if (key := min(set(node) - KEYS, default=None)) is not None:
         raise ConfigError(f"cluster.{key}", ..., "a cluster has no such setting", misplaced(key, node, "cluster", KEYS))
@@ -125,7 +122,6 @@ def _overrides(entries: Any, nodes: int, inter: Link, reduction_link: Link) -> d
 
 def compute(config: Config) -> Compute:
     """Build the model of compute times. `cost.seconds_per_gradient` overrides `cluster.compute.seconds`."""
-    config = Config.of(config)
     node = config.cluster["compute"]
     require(isinstance(node, dict), "cluster.compute", node, "must hold the settings shown in conf/cluster/10gbe.yaml")
     _require_keys(node, "cluster.compute", "_target_")
@@ -137,19 +133,17 @@ def compute(config: Config) -> Compute:
 
 def seconds_of(config: Config) -> Callable[[int, int], float]:
     """Return the function (worker, step) -> seconds that the gradient takes."""
-    config = Config.of(config)
     return make_clock(compute(config), config.seed, config.workers, config.gpus_per_worker)
 
 
 def failures(config: Config) -> Failures:
-    config = Config.of(config)
     _require_keys(config.failures, "failures", "_target_")
     return cast(Failures, build(config.failures, "failures"))
 
 
 def absences(config: Config) -> list[list[tuple[float, float]]] | None:
     """Return when each worker is dead, if the others continue without it (failures.collective=continue)."""
-    if (plan := failures(config)).collective != "continue" or Config.of(config).gossips:
+    if (plan := failures(config)).collective != "continue" or config.gossips:
         return None
     return [plan.absences(rank, config.workers, workers_per_node(config)) for rank in range(config.workers)]
 
@@ -163,7 +157,6 @@ def is_predictable(config: Config) -> bool:
 
 def iterations_per_epoch(config: Config) -> int:
     """Return the length of an epoch with problem=none, which has a number of samples but no dataset."""
-    config = Config.of(config)
     samples, batch = config.problem.train_samples, config.global_batch_size
     problem = f"is less than one global batch of {batch} samples"
     require(batch <= samples, "problem.train_samples", samples, problem, "use a smaller batch_size or fewer nodes")
@@ -172,7 +165,6 @@ def iterations_per_epoch(config: Config) -> int:
 
 def check(config: Config) -> None:
     """Build every part once to find wrong settings. Store the hash and absolute path of a trace in `config`."""
-    config = Config.of(config)
     network(config)
     node = config.cluster["compute"]
     if isinstance(node, dict) and isinstance(node.get("trace"), str):

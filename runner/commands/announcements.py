@@ -47,8 +47,8 @@ def introduction(study: Study, scale: str, configs: list[Config]) -> Iterator[st
 
 def announcements(cells: list[Config]) -> list[str]:
     """List derived values, such as batch sizes and learning rates, and settings that have no effect, each once."""
-    lines = [line for config in map(Config.of, cells) for line in (*_derived(config), *_without_effect(config))]
-    return list(dict.fromkeys([*notes, *lines, *_of_splits([*map(Config.of, cells)])]))
+    lines = [line for config in cells for line in (*_derived(config), *_without_effect(config))]
+    return list(dict.fromkeys([*notes, *lines, *_of_splits(cells)]))
 
 
 def _of_splits(configs: list[Config]) -> list[str]:

@@ -196,6 +196,3 @@ def _notes(judged: list[Judged]) -> list[str]:
 
 def _title(scale: str) -> str:
     return f"Claims of the papers, scale {scale}" + "; it has too few nodes to test them" * (scale == "laptop")
-
-
-told = paragraph  # its name in release 2

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from typer import Argument, Option
 
+from distsgd.core.elastic.timing import DETECTION_S
 from distsgd.runner import quantities
 from distsgd.runner.commands.options import Format, prose, say, text_of, user_errors
 from distsgd.runner.config import select
@@ -17,7 +18,7 @@ from distsgd.runner.configuration.typed import key_of, refuse_sweeps, settings, 
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.planning import calibrated
 from distsgd.runner.planning.surviving import DISK, Hazard
-from distsgd.runner.schema import DETECTION_S, Composed
+from distsgd.runner.schema import Composed
 
 if TYPE_CHECKING:
     from distsgd.runner.planning.measuring import Own

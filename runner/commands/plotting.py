@@ -11,12 +11,13 @@ from distsgd.runner.commands import options
 from distsgd.runner.commands.options import option
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.report import figures, frames, tables
+from distsgd.runner.report.quantities import QUANTITIES
 from distsgd.runner.report.sizes import parse_size
 from distsgd.runner.runs.metrics import TO_A_TARGET
 
 Picture = StrEnum("Picture", ["png", "pdf", "svg"])
 X = StrEnum("X", figures.X_AXES)  # type: ignore[misc]
-Y = StrEnum("Y", list(figures.QUANTITIES))  # type: ignore[misc]
+Y = StrEnum("Y", list(QUANTITIES))  # type: ignore[misc]
 _X = f"The x axis: {', '.join(X)}, or any other setting, such as lr, topology or sampling.alpha."
 _Y = f"The y axis: {', '.join(Y)}, or any value of a table, such as steps_to_target."
 _PANELS = "Draw one panel for each value of these settings."

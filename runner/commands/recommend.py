@@ -85,9 +85,9 @@ def recommend(
         require(not gigabytes or hours or "steps" in keys, "--gigabytes", gigabytes, problem, "add --hours or steps=")
 
         from distsgd.runner.launchers import local
+        from distsgd.runner.planning.plan import ACCUMULATION
         from distsgd.runner.racing import length
         from distsgd.runner.racing.answer import Answer
-        from distsgd.runner.racing.candidates import ACCUMULATION
         from distsgd.runner.racing.guess import Guess
         from distsgd.runner.racing.journal import KeptTrack
         from distsgd.runner.racing.race import Limits, Race

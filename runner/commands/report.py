@@ -22,7 +22,7 @@ from distsgd.runner.runs.order import unknown_name
 from distsgd.runner.runs.run import Run
 from distsgd.runner.studies import catalogue, missing
 from distsgd.runner.studies.figure_files import save_figure, save_table
-from distsgd.runner.studies.file_format import ON_A_CLUSTER
+from distsgd.runner.studies.file_format import ON_A_CLUSTER, SCALES
 
 if TYPE_CHECKING:
     from distsgd.runner.report.page import Section
@@ -42,7 +42,7 @@ TITLES = {
 @user_errors()
 def report(
     paper: Annotated[str, typer.Argument(help=f"One of {', '.join(TITLES)}.", show_default=False)],
-    scale: Annotated[str, typer.Option(help=f"Which runs to use: {', '.join(catalogue.SCALES)}.")] = "virtual",
+    scale: Annotated[str, typer.Option(help=f"Which runs to use: {', '.join(SCALES)}.")] = "virtual",
     output: Annotated[Path | None, output_option("results/reports/<paper>-<scale>.html")] = None,
     files: Annotated[Path | None, option("Also write each table and figure to this folder, in every format.")] = None,
     results_dir: ResultsDir = Path("results"),
@@ -56,7 +56,7 @@ def report(
     --scale paper shows the runs on your cluster, with those of scale=timing, and how they differ from the paper.
     """
     is_folder(results_dir)
-    for key, value, allowed in (("paper", paper, TITLES), ("--scale", scale, catalogue.SCALES)):
+    for key, value, allowed in (("paper", paper, TITLES), ("--scale", scale, SCALES)):
         if value not in allowed:
             raise unknown_name(key, value, allowed)
     path = output or results_dir / "reports" / f"{paper}-{scale}.html"

@@ -20,7 +20,6 @@ WEAKNESSES = {
 
 def warnings(config: Config) -> list[str]:
     """Return one line per problem. It says why the run learns badly and what to type."""
-    config = Config.of(config)
     is_text = "tokens_per_sample" in config
     if config.timing_only or config.workers == 1 or not (is_text or config.compression):
         return []

@@ -35,7 +35,7 @@ LIBRARIES = {"torch", "torchvision", "torchaudio", "torchgen", "functorch", "tri
 def of_code(config: Config) -> str | None:
     """Return the fingerprint of the user's code in a run, or None if it uses none."""
     digests: dict[str, str] = {}
-    waiting = [name for target in own_targets(Config.of(config)) for name in _with_parents(target)]
+    waiting = [name for target in own_targets(config) for name in _with_parents(target)]
     while waiting:
         name = waiting.pop()
         if name not in digests and (path := _source(name)):
@@ -48,7 +48,6 @@ def of_code(config: Config) -> str | None:
 
 def check(config: Config) -> None:
     """Fail if the code has changed since the run was configured, for example while it waited in a queue."""
-    config = Config.of(config)
     if config.code in (None, UNKNOWN) or of_code(config) == config.code:
         return
     outside = _outside_targets(config)

@@ -14,7 +14,6 @@ if TYPE_CHECKING:
 
 def make_compression(config: Config, algorithm: object) -> "Compression | None":
     """Return the compression, or None if the run has none."""
-    config = Config.of(config)
     if not (node := config.compression) or node.get("_target_") is None:
         return None
     from distsgd.algorithms.compression.encoding import Compression, Encoding

@@ -29,7 +29,6 @@ def make_model(config: Config, dataset: Dataset) -> nn.Module:
     from distsgd.runner.network import make_network
     from distsgd.runner.preprocessing import fit_to
 
-    config = Config.of(config)
     model = make_network(config.model, dataset.shape, dataset.classes, config.seed)
     fit_to(model, dataset)
     return model
@@ -61,7 +60,6 @@ def make_task(config: Config, device: torch.device, rank: int = 0) -> tuple[Data
 
 
 def make_algorithm(config: Config) -> Algorithm:
-    config = Config.of(config)
     names.install()  # a user's code may import short names at any time
     node = {key: value for key, value in method_as_begun(config).items() if key not in RUNNER_KEYS}
     algorithm = build(node, "algorithm")
@@ -75,7 +73,6 @@ def make_optimizer(config: Config, iterations_per_epoch: int, problem: Problem, 
     """Return the local optimizer of a worker or a server."""
     from distsgd.runner.optimizer import LocalOptimizer
 
-    config = Config.of(config)
     paced = serves or config.shares_work
     span = make_span(config, iterations_per_epoch)
     layers = None if serves and config.server.shards > 1 else problem.layers  # a shard has no whole layers
@@ -83,6 +80,5 @@ def make_optimizer(config: Config, iterations_per_epoch: int, problem: Problem, 
 
 
 def make_span(config: Config, iterations_per_epoch: int) -> Span:
-    config = Config.of(config)
     lr, reference_lr = config.optimizer["lr"], config.optimizer.get("reference_lr")
     return Span(config.epochs, iterations_per_epoch, reference_lr / lr if reference_lr else 1.0)

@@ -12,7 +12,6 @@ __all__ = ["check", "goes_on", "gossips"]
 
 def check(config: Config, algorithm: Any, is_compressed: bool) -> None:
     """Refuse lost messages and absent workers if the method or the compression cannot recover from them."""
-    config = Config.of(config)
     name, continues = chosen(config, "algorithm"), config.failures["collective"] == "continue"
     if continues:
         check_survives(algorithm, is_compressed, f"algorithm={name}", "failures.collective", "continue")

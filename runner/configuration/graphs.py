@@ -6,10 +6,7 @@ from typing import TYPE_CHECKING
 from distsgd.algorithms.topology import Graph
 from distsgd.core.conf import names
 from distsgd.core.conf.build import targets
-from distsgd.core.conf.graphs import checked_graph as checked_graph
-from distsgd.core.conf.graphs import graph_for, topologies_in
-from distsgd.core.conf.graphs import make_schedule as make_schedule
-from distsgd.core.conf.graphs import make_topology as make_topology
+from distsgd.core.conf.graphs import graph_for, make_schedule, topologies_in
 from distsgd.core.graphs.naming import file_name, is_file
 from distsgd.core.graphs.weights import Tell, fingerprint
 from distsgd.runner.data.files import note
@@ -25,7 +22,6 @@ def make_graph(
     config: Config, algorithm: "Algorithm", size: int, iterations_per_epoch: int, tell: Tell | None = None
 ) -> Graph | None:
     """Return the graph of a run, or None if the method uses none. `tell` gets the notes about it."""
-    config = Config.of(config)
     labels = str(chosen(config, "topology")), chosen(config, "algorithm")
     return graph_for(algorithm, config.topology, size, iterations_per_epoch, *labels, tell)
 

@@ -185,7 +185,6 @@ def _choose_backend(config: Config) -> None:
 
 def local_ranks(config: Config) -> int:
     """Return the number of processes that this machine starts."""
-    config = Config.of(config)
     if not (address := config.launcher.rendezvous):
         return config.processes
     problem = f"{chosen(config, 'algorithm')} has a parameter server, so launcher=local runs it on one machine only"

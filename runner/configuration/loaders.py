@@ -10,7 +10,6 @@ from distsgd.runner.schema import Config
 
 def default_loaders(config: Config) -> int:
     """Return one loader for each core in this process's share of the machine. Call this in the training process."""
-    config = Config.of(config)
     return max(1, min(_share(config), LOADERS if config.device == "cpu" else GPU_LOADERS))
 
 

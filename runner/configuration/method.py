@@ -67,6 +67,3 @@ def _check_optimizer(config: Config, algorithm: "Algorithm", name: str) -> None:
     if "signs" in steps and optimizer.get("clip_norm") is not None:
         problem = f"{name} takes sign steps, whose length does not depend on the gradient"
         raise ConfigError("optimizer.clip_norm", optimizer["clip_norm"], problem, "leave it out")
-
-
-resolve = resolve_method  # its name in release 2

@@ -21,7 +21,6 @@ from distsgd.core.conf.build import locate, targets
 from distsgd.runner import corrections
 from distsgd.runner.config import select
 from distsgd.runner.configuration import code_fingerprint
-from distsgd.runner.configuration.code_fingerprint import OURS as OURS
 from distsgd.runner.configuration.code_fingerprint import is_own, of_code, own_targets
 from distsgd.runner.configuration.graphs import check_graph
 from distsgd.runner.configuration.loaders import default_loaders
@@ -96,7 +95,7 @@ def _adopt_earlier_run(config: Config) -> None:
 def check(config: Config) -> None:
     """Fail if the user's code or graph has changed since the run was configured."""
     code_fingerprint.check(config)
-    check_graph(Config.of(config))
+    check_graph(config)
 
 
 def record_model(config: Config, trial: Trial, dataset: Dataset) -> None:
@@ -152,7 +151,6 @@ def is_unknown(config: Config) -> bool:
 
 def succeeds(folder: Path, config: Config) -> str:
     """Explain why the new run in `folder` repeats the settings of an earlier run. Return "" if it does not."""
-    config = Config.of(config)
     if not any(config.get(key) for key in PROVENANCE):
         return ""
     siblings = [path for group in group_folders(config) for path in group.glob("[!.]*")]
@@ -205,7 +203,6 @@ def _settings(config: Config) -> dict[str, Any]:
 
 def check_data(config: Config, dataset: Dataset) -> None:
     """Fail if the data were edited since the run was configured, or if a correction changed how they are read."""
-    config = Config.of(config)
     name = config.data or config.choices["dataset"]
     if new := _new_corrections(config, dataset):
         raise RunFailedError(
@@ -323,6 +320,3 @@ def _of_files(places: tuple[Path, ...], results_dir: Path | None = None) -> str 
         if path.is_file() and "__pycache__" not in path.parts and results_dir not in path.absolute().parents
     }
     return of_content(*files, of_files([*files.values()], MOST_BYTES // len(files))) if files else None
-
-
-enter = record  # its name in release 2

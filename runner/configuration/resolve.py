@@ -31,7 +31,6 @@ from distsgd.runner.configuration import (
 from distsgd.runner.configuration.factories import make_algorithm, make_sampler, make_span
 from distsgd.runner.configuration.graphs import resolve_graph
 from distsgd.runner.configuration.launcher_rules import Rules, choice_of, fill, rules_of
-from distsgd.runner.configuration.launcher_rules import local_ranks as local_ranks
 from distsgd.runner.configuration.method import resolve_method
 from distsgd.runner.data.files import notes
 from distsgd.runner.errors import ConfigError, require

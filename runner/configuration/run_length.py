@@ -37,6 +37,3 @@ def convert_to_epochs(config: Config, per_epoch: int) -> None:
             schedule["warmup_epochs"] = config.epochs / 10
     if config.evaluation.every_steps is not None:
         config["evaluation"]["every"] = config.evaluation.every_steps / per_epoch
-
-
-choose, resolve = choose_unit, convert_to_epochs  # their names in release 2

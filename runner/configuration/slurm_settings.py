@@ -117,46 +117,45 @@ class Settings:
 
 def resolve(config: Config) -> None:
     """Normalise the launcher's settings, fill in gpus_per_node, and refuse what no cluster would accept."""
-    given = Config.of(config)
-    if not given.dry_run and (reason := why_no_slurm()):
+    if not config.dry_run and (reason := why_no_slurm()):
         remedy = "type the command on a login node, use launcher=local, or add dry_run=true to see the script"
         raise ConfigError("launcher", "slurm", reason, remedy)
-    launcher = build({"_target_": f"{__name__}.Settings", **given.launcher}, "launcher")
+    launcher = build({"_target_": f"{__name__}.Settings", **config.launcher}, "launcher")
     config["launcher"] = asdict(launcher)
-    gpus = config["gpus_per_node"] = given.gpus_per_node or launcher.gpus_per_node
+    gpus = config["gpus_per_node"] = config.gpus_per_node or launcher.gpus_per_node
     sbatch_options.check(config["launcher"])
-    if launcher.gpus_per_node != Settings.gpus_per_node or _names_own_cluster(given):
-        node_size.note_overridden(Config.of(config), "launcher")
-    if launcher.gres and given.device == "cpu":
+    if launcher.gpus_per_node != Settings.gpus_per_node or _names_own_cluster(config):
+        node_size.note_overridden(config, "launcher")
+    if launcher.gres and config.device == "cpu":
         note(f"launcher.gres={launcher.gres}: is left out, because device=cpu")
-    if launcher.cpus_per_task is not None and launcher.cpus_per_task < given.threads_per_worker:
+    if launcher.cpus_per_task is not None and launcher.cpus_per_task < config.threads_per_worker:
         problem = f"is more than launcher.cpus_per_task={launcher.cpus_per_task}"
-        raise ConfigError("threads_per_worker", given.threads_per_worker, problem, "raise or remove cpus_per_task")
+        raise ConfigError("threads_per_worker", config.threads_per_worker, problem, "raise or remove cpus_per_task")
     has_cores = launcher.cpus_per_task or {"cpus_per_task", "cpus_per_gpu"} & {
         *sbatch_options.additional(config["launcher"])
     }
-    if not has_cores and given.device != "cpu" and given.dataset.get("loader_processes", 0) is None:
-        cores = given.threads_per_worker + LOADERS
+    if not has_cores and config.device != "cpu" and config.dataset.get("loader_processes", 0) is None:
+        cores = config.threads_per_worker + LOADERS
         note(f"each GPU gets {cores} cores to read images; if it waits for data, raise launcher.cpus_per_task")
     problem, remedy = "needs a run that goes on without a worker", "add failures.collective=continue"
-    require(not launcher.independent or given.is_elastic, "launcher.independent", True, problem, remedy)
+    require(not launcher.independent or config.is_elastic, "launcher.independent", True, problem, remedy)
     gres = re.fullmatch(r"gpu(?::[^:,]+)??(?::(\d+))?", launcher.gres or "")
-    if gres and given.device != "cpu" and launcher.independent:
+    if gres and config.device != "cpu" and launcher.independent:
         problem = "is for one worker's job, because launcher.independent=true"
-        size = Config.of(config).gpus_per_worker
+        size = config.gpus_per_worker
         remedy = f"ask for {size} GPU{'s' * (size > 1)}"
         require(int(gres[1] or 1) == size, "launcher.gres", launcher.gres, problem, remedy)
-    elif gres and given.device != "cpu" and int(gres[1] or 1) < gpus:
+    elif gres and config.device != "cpu" and int(gres[1] or 1) < gpus:
         problem = f"has {gres[1] or 1} GPUs per node for gpus_per_node={gpus} processes"
-        remedy = f"ask for {gpus}, or {node_size.advice(Config.of(config), int(gres[1] or 1))}"
+        remedy = f"ask for {gpus}, or {node_size.advice(config, int(gres[1] or 1))}"
         raise ConfigError("launcher.gres", launcher.gres, problem, remedy)
-    folder = str(Path(given.results_dir).expanduser().absolute())
+    folder = str(Path(config.results_dir).expanduser().absolute())
     if BAD_IN_PATHS.search(folder):
         problem = f"SLURM cannot write to {folder!r}, which has a %, a backslash or a control character"
-        raise ConfigError("results_dir", repr(given.results_dir), problem, "choose another folder")
+        raise ConfigError("results_dir", repr(config.results_dir), problem, "choose another folder")
     if launcher.snapshot and ":" in folder:
         problem = "has a colon, so Python would not find the code that launcher.snapshot=true copies there"
-        raise ConfigError("results_dir", given.results_dir, problem, "choose another folder, or leave snapshot out")
+        raise ConfigError("results_dir", config.results_dir, problem, "choose another folder, or leave snapshot out")
 
 
 def _names_own_cluster(config: Config) -> bool:
@@ -197,7 +196,6 @@ def processes_per_task(config: Config) -> int:
 
 def shape(config: Config) -> tuple[int, int]:
     """Return a job's nodes and tasks per node. Every node gets as many tasks as the fullest; idle ones exit at once."""
-    config = Config.of(config)
     if config.get("launcher", {}).get("independent"):
         return 1, 1
     if config.servers and config.server.placement == "own":
@@ -207,7 +205,6 @@ def shape(config: Config) -> tuple[int, int]:
 
 def parameters(config: Config) -> dict[str, Any]:
     """Return the resources of one job as parameters of submitit's SlurmExecutor."""
-    config = Config.of(config)
     nodes, tasks = shape(config)
     launcher, loaders = config.launcher, config.dataset.get("loader_processes", 0)
     cpus = launcher["cpus_per_task"] or config.threads_per_worker + (LOADERS if loaders is None else loaders)

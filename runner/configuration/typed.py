@@ -35,7 +35,6 @@ STRUCTURED = re.compile(rf"""[\[{{'"]|({FUNCTIONS})\(|.*(,|\$\{{|\\)|.*\s[\w.]+=
 """Matches values that must not be quoted: a list, quotes, choice(...), a sweep, an interpolation, another setting."""
 PLAIN = re.compile(r"[\w\-/+.$%*@?|: \t]*", re.ASCII)
 CURLY_QUOTES = re.compile("(^|=)(?:[“”„](.*)[“”]|[‘’‚](.*)[‘’])$", re.DOTALL)
-UNUSED_HYDRA_KEYS = hydra_keys.UNUSED  # the released name
 
 
 def key_of(word: str) -> str:

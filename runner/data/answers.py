@@ -64,6 +64,3 @@ def _devkit(path: Path) -> dict[str, str]:
     names = {int(number): str(name) for number, name in zip(synsets["ILSVRC2012_ID"], synsets["WNID"], strict=True)}
     numbers = map(int, read_text(path).split())
     return {f"ILSVRC2012_val_{image:08d}": names[number] for image, number in enumerate(numbers, 1)}
-
-
-find, MEANING = published_labels, SYNSETS  # their names in release 2

@@ -7,9 +7,9 @@ from typing import NamedTuple, Protocol
 import numpy as np
 import torch
 
+from distsgd.core.seeds import stream_seed
 from distsgd.runner.data import decoding
 from distsgd.runner.data.folders import Images
-from distsgd.runner.randomness import stream_seed
 
 AREAS, RATIOS = (0.08, 1.0), (3 / 4, 4 / 3)  # a random box's share of the image, and its width / height
 LOG_RATIOS = torch.tensor(RATIOS, dtype=torch.float32).log().tolist()

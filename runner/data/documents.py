@@ -15,7 +15,6 @@ from distsgd.core.text import decoded
 from distsgd.runner.data import records
 from distsgd.runner.data.files import bad_file
 from distsgd.runner.data.records import Reading
-from distsgd.runner.data.text_files import files as files
 from distsgd.runner.data.text_files import unpacked_name
 from distsgd.runner.errors import ConfigError, DataError
 

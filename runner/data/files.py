@@ -72,6 +72,3 @@ def find_or_download(
     places = ", ".join(dict.fromkeys(str(layout.folder) for layout in layouts))
     problem = f"found no {name} in any of {places}. It consists of the files {', '.join(layouts[0].files)}"
     raise DataError("dataset.root", root, problem, remedy)
-
-
-find = find_or_download  # its name in release 2

@@ -79,7 +79,6 @@ def slowness(config: Config, vector_bytes: int) -> float:
 
     The machine must either serve all links at once, or move the messages in a negligible time.
     """
-    config = Config.of(config)
     network, hosts, throughput = make.network(config), config.nodes, CORE_THROUGHPUT * cores()
     needed = hosts * max(link.bandwidth for link in (network.inter, *network.named.values())) / throughput
     if seconds := make.compute(config).seconds:

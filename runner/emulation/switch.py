@@ -41,7 +41,7 @@ class Hosts:
 
 def hosts_of(config: Config) -> AbstractContextManager[Hosts]:
     """Create a host for each node of a run, including the nodes of parameter servers."""
-    config, network = Config.of(config), make.network(config)
+    network = make.network(config)
     places = [*(rank // config.gpus_per_node for rank in range(config.ranks)), *network.server_nodes]
     return connected(max(places) + 1, network.inter, network.named, places, config.launcher.slower)
 

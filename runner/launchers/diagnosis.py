@@ -114,7 +114,7 @@ def rank_of(task: int, config: Config | None) -> int | None:
     """Return the rank of one of srun's tasks, or None if the task is idle or its rank is unknown."""
     if config is None or config.get("launcher", {}).get("independent"):  # then every job has only task 0
         return None
-    return place(config, *divmod(task, shape(config)[1])).rank if processes_per_task(Config.of(config)) == 1 else None
+    return place(config, *divmod(task, shape(config)[1])).rank if processes_per_task(config) == 1 else None
 
 
 def _failed_before_clean_up(outputs: dict[int, str]) -> list[tuple[str, str, str]]:

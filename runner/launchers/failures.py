@@ -46,9 +46,6 @@ def raised(report: Row) -> Failure:
     return Failure(f"rank {report['rank']}: {report['error']}\n{report['traceback']}".rstrip(), report["rank"])
 
 
-told = raised  # the released name
-
-
 def killed(log: Path, rank: int, how: str) -> Failure:
     """Describe a rank that was killed, with the last lines of its log."""
     path = log / f"rank-{rank:05d}.log"  # missing if the process never started

@@ -11,9 +11,10 @@ from distsgd.core.environment import env
 from distsgd.core.meeting.client import Client
 from distsgd.core.network import tls
 from distsgd.core.network.streams import reason
+from distsgd.errors import as_typed
 from distsgd.runner import version
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.identity import active_groups, as_typed, scoped
+from distsgd.runner.identity import active_groups, scoped
 from distsgd.runner.launchers import rendezvous
 from distsgd.runner.launchers.ports import PortTest
 from distsgd.runner.launchers.rendezvous import named

@@ -87,7 +87,7 @@ def _by_launcher(cells: list[Cell]) -> tuple[list[Cell], list[Cell]]:
     jobs: list[Cell] = []
     here: list[Cell] = []
     for config, overrides in cells:
-        (jobs if Config.of(config).launcher.on_slurm else here).append((config, overrides))
+        (jobs if config.launcher.on_slurm else here).append((config, overrides))
     return jobs, here
 
 
@@ -123,7 +123,7 @@ class Sweep:
         """Start real runs one at a time, and consecutive simulations in parallel."""
         with self.progress, raising_on_signals():
             try:
-                for simulated, group in groupby(self.cells, lambda cell: Config.of(cell[0]).launcher.simulated):
+                for simulated, group in groupby(self.cells, lambda cell: cell[0].launcher.simulated):
                     (self.run_together if simulated else self.run_in_turn)(list(group))
             except InterruptedRunError as error:
                 self.exit_status = 128 + error.number
@@ -131,7 +131,7 @@ class Sweep:
                     say(self.console, f"{error} between two runs; the same command runs the rest")
 
     def _plan(self, cells: list[Cell]) -> list[PlannedRun]:
-        return [PlannedRun(Config.of(each), typed, next(self._headings), run_folder(each)) for each, typed in cells]
+        return [PlannedRun(each, typed, next(self._headings), run_folder(each)) for each, typed in cells]
 
     def run_in_turn(self, cells: list[Cell]) -> None:
         for place, group in groupby(self._plan(cells), lambda run: run.config.launcher.rendezvous):

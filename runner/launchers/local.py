@@ -37,7 +37,7 @@ def warm_up(cells: Iterable[Settings] = ()) -> None:
     """Start the fork server for these runs, unless it is running."""
     make_room()
     allow_many()  # this process holds the store of all ranks; the server and the ranks inherit the limit
-    fork_server.start(sorted({library for config in cells for library in _slow_imports(Settings.of(config))}))
+    fork_server.start(sorted({library for config in cells for library in _slow_imports(config)}))
 
 
 def _slow_imports(config: Settings) -> Iterator[str]:
@@ -62,7 +62,6 @@ def _may_send_gradients(method: str) -> bool:
 
 def launch(folder: Path, config: Config) -> None:
     """Train the run in `folder` to its end. No process is left after a `RunFailedError` or `InterruptedRunError`."""
-    config = Config.of(config)
     if config.is_elastic:
         if config.launcher.node_rank:
             wait_for_node_0(folder, config)

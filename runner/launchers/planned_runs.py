@@ -42,7 +42,7 @@ class PlannedRun:
     @classmethod
     def from_cells(cls, cells: Sequence[Cell], numbered: bool = True) -> list[Self]:
         named = zip(cells, headings(cells) if numbered else titles(cells), strict=True)
-        return [cls(Config.of(config), typed, name, run_folder(config)) for (config, typed), name in named]
+        return [cls(config, typed, name, run_folder(config)) for (config, typed), name in named]
 
     @property
     def files(self) -> RunFolder:
@@ -59,7 +59,6 @@ class PlannedRun:
 
 def title(config: Config) -> str:
     """Describe a run in a few words, such as `sgp (overlap=1) 4 nodes seed 0`."""
-    config = Config.of(config)
     gpus = f" x {config.gpus_per_node}" if config.gpus_per_node > 1 else ""
     return f"{method_name(config)} {config.nodes} node{'s' if config.nodes > 1 else ''}{gpus} seed {config.seed}"
 
@@ -87,13 +86,13 @@ def say(console: Console, line: str, style: str | None = None) -> None:
 def finished_before(folder: Path, config: Config) -> str:
     """Return the message for a finished run that is skipped."""
     message = "already finished, skipped (rerun=true runs it again)"
-    if provenance.is_unknown(Config.of(config)):
+    if provenance.is_unknown(config):
         message += NO_PROVENANCE
     try:
         configured.part(RunFolder(folder).config_file, "choices")
     except ValueError:
         message += "; its config.yaml cannot be read, but its identity matches these settings"
-    if changes := _changed_variables(RunFolder(folder).environment_file, Config.of(config)):
+    if changes := _changed_variables(RunFolder(folder).environment_file, config):
         message += f"; warning: it ran with other variables ({changes}), and another results_dir keeps both runs"
     return message
 
@@ -111,7 +110,7 @@ def _changed_variables(environment_file: Path, config: Config) -> str:
 def beginning(folder: Path, config: Config, last: Row | None) -> str:
     """Return a note that the run resumes from its `last` checkpoint, or why the same settings run again, or ""."""
     if last is None:
-        return provenance.succeeds(folder, config) or changed_defaults.explanation(folder, Config.of(config))
+        return provenance.succeeds(folder, config) or changed_defaults.explanation(folder, config)
     newer = ", or from another machine's newer state" * bool(config.launcher.rendezvous and config.is_elastic)
     note = f"resumes from step {last['step']}{newer}{NO_PROVENANCE if provenance.is_unknown(config) else ''}"
     changes = _changed_variables(folder / "environment-1.json", config)
@@ -132,7 +131,7 @@ def open_folder(
     aside. A new run that cannot be written raises `UnwritableError` and leaves no folder.
     Machines with separate folders decide together whether to `keep` an earlier attempt.
     """
-    config, run = Config.of(config), RunFolder(folder)
+    run = RunFolder(folder)
     if (
         config.is_elastic and run.status() != "finished" and Rendezvous(folder).is_alive()
     ):  # other machines are training

@@ -25,7 +25,6 @@ LEAVE_S = 20.0  # how long node 0 waits for the others at the end; only a very b
 
 def meet(folder: Path, config: Config) -> None:
     """Wait for all machines of the run. Raise `RunFailedError` after `launcher.timeout_s`."""
-    config = Config.of(config)
     if node := config.launcher.node_rank:
         _join(folder, config, node)
         return
@@ -48,7 +47,6 @@ def meet(folder: Path, config: Config) -> None:
 @contextlib.contextmanager
 def store_kept(folder: Path, config: Config) -> Iterator[None]:
     """Keep torch's store on node 0 open until all nodes have finished, so that none sees a broken connection."""
-    config = Config.of(config)
     if node := config.launcher.node_rank:
         try:
             yield

@@ -36,7 +36,6 @@ class Place:
 
 def place(config: Config, node: int, local: int) -> Place:
     """Return a task's ranks from its SLURM_NODEID and SLURM_LOCALID. Servers run on node 0 or on an extra last node."""
-    config = Config.of(config)
     if node < config.nodes and local < config.gpus_per_node:
         return Place(node * config.gpus_per_node + local, local)
     beside = config.server.placement == "beside_0"
@@ -146,7 +145,7 @@ def port(job: int) -> int:
 
 def _join(folder: Path, config: Config, here: Place) -> None:
     """Set the environment variables from which torch reads this process's rank and the address of rank 0."""
-    config, step = Config.of(config), attempt() | {"step": os.environ.get("SLURM_STEP_ID")}
+    step = attempt() | {"step": os.environ.get("SLURM_STEP_ID")}
     if here.rank == 0:  # with a topology plugin, rank 0 need not run on the first node of SLURM's list
         rendezvous.publish_address(folder, step, os.environ.get("SLURMD_NODENAME") or platform.node())
     os.environ["MASTER_ADDR"] = rendezvous.wait_for_address(folder, step, config)

@@ -7,9 +7,7 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from distsgd.core.real.last_step import POLL_S as POLL_S
 from distsgd.core.real.last_step import LastStep
-from distsgd.core.real.store import default_store as default_store
 from distsgd.core.suspension import BEAT_S, SUSPENSIONS
 
 

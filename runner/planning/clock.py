@@ -40,7 +40,7 @@ def try_algorithm(config: Config, **changes: int) -> object | None:
 
 def can_meet_every(config: Config, interval: int) -> bool:
     """Return whether the method's other settings allow this `period`."""
-    return try_algorithm(Config.of(config), period=interval) is not None
+    return try_algorithm(config, period=interval) is not None
 
 
 @dataclass
@@ -52,7 +52,6 @@ class Asked:
     known: dict[float | None, float] = field(default_factory=dict, repr=False)  # bandwidth -> seconds per step
 
     def __post_init__(self) -> None:
-        self.config = Config.of(self.config)
         self.algorithm = make_algorithm(self.config)
 
     @cached_property

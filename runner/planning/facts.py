@@ -9,9 +9,9 @@ from distsgd.algorithms.compression.power_sgd import PowerSGD
 from distsgd.algorithms.compression.quantization import Quantized
 from distsgd.algorithms.compression.sparse_2bit import Sparse2Bit
 from distsgd.core.choosing import RANKS, SPARSE, Facts
+from distsgd.core.layers import Layer, placed
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.codecs import speeds_of
-from distsgd.runner.layered import Layer, placed
 from distsgd.runner.schema import Config
 
 

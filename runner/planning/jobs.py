@@ -10,6 +10,7 @@ from torch import Tensor
 from distsgd.algorithms.worker import Vector
 from distsgd.core.member import Member
 from distsgd.core.serialization import instances_in
+from distsgd.core.stand_in import StandIn
 from distsgd.core.survival import check_survives, gossips, sends_early, shares_optimizer
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.caveats import FASTEST_TCP
@@ -17,7 +18,6 @@ from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.planning.clock import Asked
 from distsgd.runner.planning.surviving import OPTIMIZER_VECTORS, Job
-from distsgd.runner.runtimes.gradients import StandIn
 from distsgd.runner.training.lessons import Lesson
 from distsgd.runner.training.simulation import Simulation
 

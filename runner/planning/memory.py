@@ -100,7 +100,6 @@ def counted() -> list[Counted]:
 
 def footprint(config: Config, interval: int | None = None, optimizer: float | None = None) -> Footprint:
     """Estimate a run's memory. `interval` replaces its period, and `optimizer` the sizes of its optimizer's state."""
-    config = Config.of(config)
     algorithm, compression = make_algorithm(config), chosen(config, "compression")
     row, is_counted = _closest(algorithm, chosen(config, "algorithm"))
     row, knows_compression = _compressed(row, compression)

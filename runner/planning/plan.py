@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 
 from distsgd.core.conf.build import targets
 from distsgd.errors import ConfigError, as_typed
-from distsgd.positional import also_by_position
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.caveats import caveats
 from distsgd.runner.cluster.codecs import described
@@ -46,7 +45,6 @@ class Budget:
     watts: float | None = None  # per node
 
 
-@also_by_position("footprints", "gpu_bytes", "variant")
 @dataclass
 class Way:
     """One row of the plan: methods that take the same time on this cluster."""

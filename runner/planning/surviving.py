@@ -17,7 +17,7 @@ import math
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from distsgd.runner.schema import DETECTION_S
+from distsgd.core.elastic.timing import DETECTION_S
 
 DISK = 2e8  # bytes per second at which each machine writes and reads its checkpoint
 OPTIMIZER_VECTORS = 2  # in a checkpoint, as for Adam

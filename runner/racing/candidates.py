@@ -7,7 +7,7 @@ from typing import Any, Self
 
 from distsgd.core.choosing import SPARSE, SPARSE_PERIOD
 from distsgd.errors import as_typed
-from distsgd.runner.planning.plan import ACCUMULATION as ACCUMULATION
+from distsgd.runner.planning.plan import ACCUMULATION
 
 ALONE = "one machine"
 PERIOD, OVERLAP, MOMENTUM = "algorithm.period", "algorithm.overlap", "algorithm.outer_momentum"

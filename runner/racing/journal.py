@@ -12,8 +12,9 @@ from distsgd.core.conf.options import options_of
 from distsgd.runner import version
 from distsgd.runner.identity import identity
 from distsgd.runner.planning.memory import Footprint
+from distsgd.runner.planning.plan import ACCUMULATION
 from distsgd.runner.planning.surviving import Hazard, Outlook
-from distsgd.runner.racing.candidates import ACCUMULATION, ALONE, Candidate
+from distsgd.runner.racing.candidates import ALONE, Candidate
 from distsgd.runner.racing.ladder import Point
 from distsgd.runner.racing.memo import Memo
 from distsgd.runner.racing.task import Task

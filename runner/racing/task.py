@@ -11,7 +11,6 @@ from typing import NamedTuple
 import torch
 
 from distsgd.algorithms.compression.power_sgd import PowerSGD
-from distsgd.positional import also_by_position
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.codecs import speeds_of
 from distsgd.runner.configuration import tokenizing
@@ -23,7 +22,8 @@ from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.configuration.typed import key_of
 from distsgd.runner.data import prepare
 from distsgd.runner.planning.clock import accumulating
-from distsgd.runner.racing.candidates import ACCUMULATION, ALONE, PERIOD, Candidate
+from distsgd.runner.planning.plan import ACCUMULATION
+from distsgd.runner.racing.candidates import ALONE, PERIOD, Candidate
 from distsgd.runner.schema import Composed, Config, Node
 
 SMALL = 100_000  # a model with at most this many parameters is raced itself
@@ -65,7 +65,6 @@ class RealRun(NamedTuple):
     steps: int  # per machine, as typed or else by default
 
 
-@also_by_position("pretrained_optimizer", "pretrained_samples")
 @dataclass(frozen=True)
 class Task:
     typed: list[str]  # the user's settings, with the cluster and the cost

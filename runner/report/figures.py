@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.report import frames, tables
-from distsgd.runner.report.breakdowns import SPLIT as SPLIT
 from distsgd.runner.report.breakdowns import draw_staleness, draw_time_split
 from distsgd.runner.report.derived import Frame, frame_of, records, without_schedule
 from distsgd.runner.report.final_values import draw_final_values
@@ -16,9 +15,7 @@ from distsgd.runner.report.labels import Theme
 from distsgd.runner.report.learning_curves import draw_curves
 from distsgd.runner.report.looks import STYLE
 from distsgd.runner.report.marks import Mark
-from distsgd.runner.report.quantities import QUANTITIES as QUANTITIES
 from distsgd.runner.report.quantities import TIMINGS, Y_AXES, has_curve, quantity_of
-from distsgd.runner.report.quantities import Quantity as Quantity
 from distsgd.runner.report.sheets import sheet_of
 from distsgd.runner.report.trade import SO_FAR, draw_fronts
 from distsgd.runner.runs.metrics import TO_A_TARGET

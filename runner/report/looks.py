@@ -8,8 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from distsgd.runner.errors import require
-from distsgd.runner.report.labels import DISTINCT as DISTINCT
-from distsgd.runner.report.labels import Labels as Labels
+from distsgd.runner.report.labels import Labels
 from distsgd.runner.report.short_names import PUBLISHED
 
 if TYPE_CHECKING:

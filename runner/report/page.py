@@ -9,7 +9,6 @@ from typing import Any
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from matplotlib.figure import Figure
 
-from distsgd.positional import also_by_position
 from distsgd.runner.report.figures import rendered
 from distsgd.runner.report.formats import Table
 
@@ -36,7 +35,6 @@ class Section:
     unread: Sequence[str] = ()  # messages about unreadable runs
 
 
-@also_by_position("systems", "maps")
 @dataclass(frozen=True)
 class Page:
     """The values that fill in page.html.j2."""

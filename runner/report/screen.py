@@ -1,6 +1,5 @@
 """The table of `experiments status`."""
 
-from distsgd.runner.report.formats import COLOURS as COLOURS
 from distsgd.runner.report.formats import Table, terminal
 
 

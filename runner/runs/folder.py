@@ -124,7 +124,6 @@ class RunFolder:
 
 def run_folder(config: Settings) -> Path:
     """Return the folder of the run with this resolved configuration."""
-    config = Settings.of(config)
     name = identity(config)
     folders = [group / name for group in group_folders(config)]
     return next(filter(exists, folders), folders[0])

@@ -24,10 +24,10 @@ from distsgd.core.handles import Composed, then
 from distsgd.core.member import MEMBERS, Member, changes_of
 from distsgd.core.memory import VectorMemory
 from distsgd.core.serialization import instances_in
+from distsgd.core.stand_in import StandIn
 from distsgd.core.survival import shares_optimizer
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.runtimes.gradients import StandIn
 
 MOST_ROUNDS = 16  # in which a compressed mean sends to every other member
 

@@ -18,9 +18,8 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.worker import Layer, Vector
-from distsgd.core.member import Buffers as Buffers
-from distsgd.core.stand_in import STAND_IN as STAND_IN
-from distsgd.core.stand_in import StandIn as StandIn
+from distsgd.core.member import Buffers
+from distsgd.core.stand_in import STAND_IN
 from distsgd.core.torch_shortcuts import get_buffer, keep_shared, set_buffer
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.data.dataset import Batches, together

@@ -20,8 +20,7 @@ from typing import Any
 from distsgd.core.conf.build import nearest
 from distsgd.core.conf.yaml_files import IN_A_FOLDER, find_yaml, read_yaml
 from distsgd.core.text import read_text
-from distsgd.runner.config import RATES as RATES
-from distsgd.runner.config import TUNE, conf_dir
+from distsgd.runner.config import RATES, TUNE, conf_dir
 from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.fitting import is_about_graph, uses_graph
 from distsgd.runner.configuration.own_code import OWN_CODE
@@ -29,8 +28,7 @@ from distsgd.runner.configuration.typed import own_folders, settings
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.identity import is_outside
-from distsgd.runner.studies.file_format import SCALES as SCALES
-from distsgd.runner.studies.file_format import check_format, file_error
+from distsgd.runner.studies.file_format import SCALES, check_format, file_error
 
 WITHOUT_PRESET = {"virtual": ["launcher=simulated"], "laptop": ["launcher=local"]}  # in place of experiment=PRESET
 OF_A_METHOD = ("algorithm", "topology", "server")  # the groups whose settings belong to one method

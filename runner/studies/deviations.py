@@ -32,7 +32,6 @@ def deviations_of(study: catalogue.Study, cells: Sequence[Settings]) -> list[str
     """
     if not has_paper_setting(study.paper):
         return []
-    cells = [Settings.of(cell) for cell in cells]
     affected: dict[str, list[Settings]] = {}
     compared: list[Settings] = []
     for method in dict.fromkeys(str(cell.choices["algorithm"]) for cell in cells):
@@ -105,7 +104,6 @@ def _scale(config: Settings) -> str:
 
 def differences(here: Settings, paper: Settings, known: set[str] | None = None) -> list[str]:
     """List differences such as "epochs 12 (scale=paper: 90)". If `known` is given, compare only those keys."""
-    here, paper = Settings.of(here), Settings.of(paper)
     ignored = {"dataset", "model", "schedule", "optimizer", "evaluation"} if here.timing_only else set()
     ours, theirs, changed = here.choices, paper.choices, identity.settings_told(here)
     found = []

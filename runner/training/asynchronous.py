@@ -11,10 +11,11 @@ from typing import TypedDict
 import torch.distributed as dist
 from torch import Tensor
 
+from distsgd.core.real.last_step import POLL_S
 from distsgd.core.real.messages import Post
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import HaltedError
-from distsgd.runner.machine.halting import POLL_S, SIGNALS
+from distsgd.runner.machine.halting import SIGNALS
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runtimes.gradients import copied

@@ -15,10 +15,10 @@ import torch.distributed as dist
 from torch import Tensor
 from torch.utils._pytree import tree_map_only
 
+from distsgd.core.real.store import default_store
 from distsgd.core.suspension import SUSPENSIONS
 from distsgd.runner.emulation.timetable import announce
 from distsgd.runner.errors import UnwritableError
-from distsgd.runner.machine.halting import default_store
 from distsgd.runner.runs import checkpoints, saved_model
 from distsgd.runner.runs.files import read_json, write_json
 from distsgd.runner.runs.folder import RunFolder

@@ -119,7 +119,6 @@ def assemble(
     config: Config, device: torch.device, mesh: Mesh | None = None, kind: type[ProcessWorker] = ProcessWorker
 ) -> Parts:
     """Build this process's parts. All processes of the process group must call this together."""
-    config = Config.of(config)
     mesh = mesh or Mesh(config.gpus_per_worker, str(config.backend), config.servers, config.asynchronous)
     assert mesh.ranks == config.ranks, f"{mesh.ranks} training processes, expected {config.ranks}"
     dataset, problem = make_task(config, device, mesh.rank)

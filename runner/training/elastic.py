@@ -14,7 +14,8 @@ import torch
 import torch.distributed as dist
 
 from distsgd.core.elastic.local_group import LocalGroup
-from distsgd.core.elastic.membership import ExcludedError, PeerSettings
+from distsgd.core.elastic.membership import ExcludedError
+from distsgd.core.elastic.settings import PeerSettings
 from distsgd.core.faults import Faults
 from distsgd.core.real import interfaces
 from distsgd.runner.errors import HaltedError
@@ -83,6 +84,3 @@ def _address(config: Config) -> str | None:
     if (several_machines or config.launcher.emulated) and (names := os.environ.get("GLOO_SOCKET_IFNAME")):
         return next(address for address, name in interfaces.addresses().items() if name == names.split(",")[0])
     return None if several_machines else "127.0.0.1"
-
-
-Life = Incarnation  # the released name

@@ -12,8 +12,9 @@ import torch
 
 from distsgd.core.elastic import snapshot
 from distsgd.core.elastic.lifecycle import Lifecycle
-from distsgd.core.elastic.membership import ExcludedError, Membership, named
+from distsgd.core.elastic.membership import ExcludedError, Membership
 from distsgd.core.elastic.packing import State, packed
+from distsgd.core.elastic.settings import named
 from distsgd.core.real.mesh import Mesh
 from distsgd.core.serialization import encode
 from distsgd.core.survival import shares_optimizer

@@ -49,7 +49,6 @@ class Lesson(NoGradients):
 
 def key_of(config: Config, folder: Path) -> str | None:
     """Hash what determines a run's numbers. Return None if they cannot be shared."""
-    config = Config.of(config)
     if not is_predictable(config) or config.problem.batched:  # timing decides which gradients are batched
         return None
     environment = read_json(RunFolder(folder).environment_file)
@@ -64,7 +63,7 @@ def key_of(config: Config, folder: Path) -> str | None:
 def _index_file(config: Config, folder: Path) -> Path | None:
     """Return the file that points to a run with the same numbers."""
     key = key_of(config, folder)
-    return Path(Config.of(config).results_dir).expanduser() / ".learnt" / key if key else None
+    return Path(config.results_dir).expanduser() / ".learnt" / key if key else None
 
 
 def keep(config: Config, folder: Path) -> None:
@@ -83,7 +82,6 @@ def keep(config: Config, folder: Path) -> None:
 
 def find(config: Config, folder: Path) -> Lesson | None:
     """Load a finished run with the same numbers, if there is one, and name it in this run's environment.json."""
-    config = Config.of(config)
     if config.rerun or (index := _index_file(config, folder)) is None:
         return None
     try:

@@ -8,7 +8,7 @@ from distsgd.algorithms import worker
 from distsgd.algorithms.compression.encoding import Compression
 from distsgd.algorithms.worker import Algorithm
 from distsgd.core.conf.build import build
-from distsgd.runner.layered import Layer, placed
+from distsgd.core.layers import Layer, placed
 from distsgd.runner.problem import Problem
 from distsgd.runner.schema import Config
 

@@ -9,7 +9,6 @@ from typing import Any, Protocol
 from torch import Tensor
 
 from distsgd.core.clock import TimeBreakdown
-from distsgd.core.member import Clock as Clock
 from distsgd.runner.runs.divergence import has_diverged
 from distsgd.runner.runs.files import Row, RowWriter, finite, write_json
 from distsgd.runner.runs.folder import RunFolder
@@ -90,7 +89,6 @@ class Recorder:
     """Turns the counters of one worker into rows and totals. `clock` is "wall" or "virtual"."""
 
     def __init__(self, journal: Journal, config: Config, worker: Recorded, per_epoch: int, clock: str) -> None:
-        config = Config.of(config)
         self.journal, self.worker, self.per_epoch, self.clock = journal, worker, per_epoch, clock
         self.every, self.warmup = config.record_every, config.warmup_iterations
         self.global_batch_size = config.global_batch_size

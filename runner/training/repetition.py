@@ -125,7 +125,6 @@ class Replayed:
 
 def find(config: Config) -> Pace | None:
     """Extrapolate a timing-only run. Return None if its steps do not repeat, or if it is too short to gain time."""
-    config = Config.of(config)
     if (cycle := _cycle(config)) is None:
         return None
     length, window = iterations(config, make.iterations_per_epoch(config)), WINDOW * cycle

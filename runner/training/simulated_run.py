@@ -24,7 +24,6 @@ NOT_EVALUATED: Row = dict.fromkeys((*SCORES, "batch_norm"))
 
 def simulate(config: Config, folder: Path, device: torch.device) -> None:
     """Run the configured algorithm on the virtual cluster, and write the results to `folder`."""
-    config = Config.of(config)
     with tracked(config, folder):
         if config.timing_only and (pace := repetition.find(config)) is not None:
             _write_extrapolated(config, folder, pace)

@@ -9,8 +9,10 @@ from typing import Any
 import torch
 
 from distsgd.algorithms.worker import Algorithm, Group, Vector
+from distsgd.core.layers import placed
 from distsgd.core.member import Saved
 from distsgd.core.resources import cores
+from distsgd.core.stand_in import STAND_IN
 from distsgd.runner import config as configs
 from distsgd.runner.cluster import make
 from distsgd.runner.configuration.compressing import make_compression
@@ -18,12 +20,11 @@ from distsgd.runner.configuration.factories import make_algorithm, make_optimize
 from distsgd.runner.configuration.graphs import make_graph
 from distsgd.runner.data.dataset import Batches, Dataset
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.layered import placed
 from distsgd.runner.machine.memory import seldom_collecting
 from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.precision import dataset_on
 from distsgd.runner.runtimes.attendance import Attendance
-from distsgd.runner.runtimes.gradients import STAND_IN, Batched, NoGradients, Pool, Replicas, Source
+from distsgd.runner.runtimes.gradients import Batched, NoGradients, Pool, Replicas, Source
 from distsgd.runner.runtimes.virtual.failure_injection import Mishaps
 from distsgd.runner.runtimes.virtual.messages import LocalBatchQueue
 from distsgd.runner.runtimes.virtual.simulator import Cluster, VirtualWorker
@@ -41,7 +42,7 @@ class Simulation:
     """The parts of a simulated run. `device` computes the gradients, and `steps` overrides the configured length."""
 
     def __init__(self, config: Config, device: torch.device, steps: int | None = None) -> None:
-        self.config = config = Config.of(config)
+        self.config = config
         self.size, self.processes, self.gpus_per_worker = config.workers, config.ranks, config.gpus_per_worker
         self.algorithm = make_algorithm(config)
         self.algorithms: dict[int, Algorithm] = {}  # a copy for each worker and server, as on real processes
@@ -71,7 +72,6 @@ class Simulation:
         everyone = Group(tuple(range(self.size)))
         draws = configs.iterations(config, self.per_epoch) if steps is None else steps
         self.queue = LocalBatchQueue(draws * self.size) if config.shares_work else None
-        self.claims = self.queue  # its name in release 2
         self.hold_at: int | None = None  # workers pause at this step
         ranks = range(self.size + config.servers)
         starts: list[Any] = [STAND_IN if problem is None else problem.start_of(rank) for rank in ranks]

@@ -45,7 +45,7 @@ def summarise(
         late_s: the mean time by which emulated gradients overran their modelled duration.
         missed: what failures have cost, if the run goes on without absent workers.
     """
-    config, staleness = Config.of(config), staleness or {}
+    staleness = staleness or {}
     merged, planned = sum(staleness.values()), configs.iterations(config, per_epoch)
     taken = final.get("stopped_at", planned)
     tokens = taken * config.global_batch_size * config.get("tokens_per_sample", 0)

@@ -8,9 +8,10 @@ from pathlib import Path
 import torch
 import torch.distributed as dist
 
+from distsgd.core.real.store import default_store
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import HaltedError
-from distsgd.runner.machine.halting import Halt, default_store
+from distsgd.runner.machine.halting import Halt
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row, write_json
 from distsgd.runner.runs.folder import RunFolder
@@ -28,7 +29,6 @@ from distsgd.runner.training.summary import summarise
 
 def train(config: Config, folder: Path, device: torch.device) -> None:
     """Run this process's part of a training run. The process group must exist."""
-    config = Config.of(config)
     parts = assemble(config, device)
     mesh, worker = parts.mesh, parts.worker
     # BatchNorm recalibration has its own batches, so that it does not disturb the prefetching for training.

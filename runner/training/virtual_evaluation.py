@@ -6,13 +6,14 @@ from dataclasses import dataclass, replace
 import torch
 from torch import Tensor
 
+from distsgd.core.member import Buffers
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.data.scored import Scored
 from distsgd.runner.problem import Score
 from distsgd.runner.randomness import kept_generators
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row
-from distsgd.runner.runtimes.gradients import Buffers, Replicas, copied
+from distsgd.runner.runtimes.gradients import Replicas, copied
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
 from distsgd.runner.training.evaluation import (
     NOT_SCORED,

@@ -9,22 +9,16 @@ import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import torch
 import yaml
 
 from distsgd.algorithms.worker import Group, Payload, Vector
+from distsgd.core.conf.build import build
+from distsgd.core.handles import Ready
+from distsgd.core.member import Member
 from distsgd.runner.config import conf_dir
-
-if TYPE_CHECKING:
-    from distsgd.core.conf.build import build
-    from distsgd.core.handles import Ready
-    from distsgd.core.member import Member
-else:  # their released names, which every checkout has
-    from distsgd.runner.build import build
-    from distsgd.runner.runtimes.base import Member
-    from distsgd.runner.runtimes.handles import Ready
 
 ROWS, COLUMNS, LAYERS = 2000, 2500, 5  # 100 MB
 SIZE = ROWS * COLUMNS

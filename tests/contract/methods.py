@@ -15,7 +15,7 @@ from omegaconf import OmegaConf
 from torch import Tensor
 
 from distsgd.core.conf.build import locate
-from distsgd.runner.config import conf_dir, select, servers, workers
+from distsgd.runner.config import conf_dir, select
 from distsgd.runner.configuration.factories import make_model, make_sampler
 from distsgd.runner.data import load as load_dataset
 from distsgd.runner.identity import ledger
@@ -290,11 +290,11 @@ def simulated(config: Config) -> tuple[Simulation, list[dict[str, Any]]]:
 def evaluated(config: Config, told: list[dict[str, Any]]) -> Tensor:
     """Return the model that the run evaluates: the workers' mean, or the centre."""
     xs = [each["x"].double() for each in told]
-    if config["evaluated_model"] == "centre" and not servers(config):
+    if config["evaluated_model"] == "centre" and not config.servers:
         return told[0]["centre"].double()
     if config["evaluated_model"] == "centre":
-        return torch.cat(xs[workers(config) : workers(config) + servers(config)])
-    return torch.stack(xs[: workers(config)]).mean(0)
+        return torch.cat(xs[config.workers : config.workers + config.servers])
+    return torch.stack(xs[: config.workers]).mean(0)
 
 
 def objective(x: Tensor, decay: float) -> tuple[float, Tensor]:

@@ -29,7 +29,6 @@ from methods import (
 
 from distsgd.algorithms.stepwise import LocalSteps, State
 from distsgd.algorithms.worker import Worker
-from distsgd.runner.config import shares_work, workers
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.schema import Config
 from distsgd.runner.training.simulated_run import simulate
@@ -84,16 +83,16 @@ def shortened(config: Config) -> Config:
 
 def check_conduct(config: Config, told: list[dict[str, Any]]) -> None:
     """Check that each worker and server leaves sent vectors unchanged, does its share of the work, and stops."""
-    for each in told[: workers(config)]:
+    for each in told[: config.workers]:
         assert each["left"] >= 2 * each["gradients"]  # a slow worker may have done no work
         assert each["idle_gradients"] == 0
         assert each["last_yields"] <= 1
     for each in told:
         assert each["changed"] == 0
-    gradients = [each["gradients"] for each in told[: workers(config)]]
-    draws = config["epochs"] * 96 // (workers(config) * config["batch_size"])
-    assert sum(gradients) == draws * workers(config)
-    if not shares_work(config):
+    gradients = [each["gradients"] for each in told[: config.workers]]
+    draws = config["epochs"] * 96 // (config.workers * config["batch_size"])
+    assert sum(gradients) == draws * config.workers
+    if not config.shares_work:
         assert set(gradients) == {draws}
 
 

@@ -29,7 +29,6 @@ from methods import (
 )
 from test_methods import GAP, TOP1, check_conduct, top1
 
-from distsgd.runner.config import ranks, servers
 from distsgd.runner.schema import Config
 from distsgd.runner.training.simulated_run import simulate
 from distsgd.runner.training.train import train
@@ -58,7 +57,7 @@ def for_each_optimizer(option: str, **values: Any) -> list[Config]:
 
 def checked_runs(configs: list[Config]) -> list[list[dict[str, Any]]]:
     """Train on real processes and check their conduct. Return the records by run, then by rank."""
-    by_rank = run_processes(on_processes, ranks(configs[0]) + servers(configs[0]), [*map(real, configs)])
+    by_rank = run_processes(on_processes, configs[0].ranks + configs[0].servers, [*map(real, configs)])
     runs = [list(records) for records in zip(*by_rank, strict=True)]
     for config, records in zip(configs, runs, strict=True):
         check_conduct(config, records)
@@ -119,7 +118,7 @@ def train_in(config: Config, folder: str) -> None:
 
 
 def train_on_processes(config: Config, folder: Path) -> None:
-    run_processes(train_in, ranks(config) + servers(config), real(config), str(folder))
+    run_processes(train_in, config.ranks + config.servers, real(config), str(folder))
 
 
 def scores(folder: Path) -> dict[str, Any]:

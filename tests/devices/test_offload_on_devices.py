@@ -19,8 +19,8 @@ from small_pieces import small_pieces
 from torch import nn
 
 from distsgd import DistributedOptimizer
+from distsgd.core.real.store import default_store
 from distsgd.core.serialization import instances_in
-from distsgd.runner.machine.halting import default_store
 from distsgd.runner.training import components
 from distsgd.runner.training.evaluation import Evaluator
 from distsgd.runner.training.train import train

@@ -5,7 +5,6 @@ from torch import Tensor
 
 from distsgd.algorithms.topology import matrix
 from distsgd.core.conf.build import locate
-from distsgd.runner.config import ranks
 from distsgd.runner.configuration.factories import make_algorithm, make_model, make_sampler
 from distsgd.runner.configuration.graphs import make_graph
 from distsgd.runner.data import load
@@ -19,7 +18,7 @@ class Reference:
 
     def __init__(self, config: Config) -> None:
         dataset = load(config["dataset"]).to(dtype=torch.float64)
-        self.n = ranks(config)
+        self.n = config.ranks
         self.problem = make_problem(config, make_model(config, dataset), "cpu")
         sampler = make_sampler(config, dataset)
         self.batches = [dataset.batches(sampler, rank, config["seed"]) for rank in range(self.n)]

@@ -6,7 +6,6 @@ from harness import DOUBLE, SMALL, configure, relative, run, run_processes, simu
 from references import Reference
 from torch import Tensor
 
-from distsgd.runner.config import ranks, servers
 from distsgd.runner.training.simulation import Simulation
 
 STEPS = 40
@@ -70,7 +69,7 @@ def test_eamsgd_without_elastic_force_is_nesterov_sgd():
 def test_easgd_without_elastic_force_is_independent_sgd_on_processes():
     same = (*of(2), *OPTIMIZERS["nesterov"])
     config = configure(*UNPULLED, *same)
-    *workers, server = run_processes(trajectory, ranks(config) + servers(config), config)
+    *workers, server = run_processes(trajectory, config.ranks + config.servers, config)
     alone = run(*ALONE, *same, steps=STEPS)
     assert torch.equal(torch.stack([worker["iterates"] for worker in workers]), alone)
     assert (server["iterates"] == server["iterates"][0]).all()

@@ -51,7 +51,7 @@ def tiny(method: str, nodes: int, shards: int, seed: int = 0, launcher: str = "l
     """Return a run of STEPS steps per worker, with `shards` parameter servers."""
     config = composed(method, nodes, f"launcher={launcher}")
     server = {"shards": max(shards, 1), "placement": "own" if shards > 1 else "beside_0"}
-    return {**config, "seed": seed, "server": server, "servers": shards}
+    return config | {"seed": seed, "server": server, "servers": shards}
 
 
 class Noted:
@@ -270,7 +270,7 @@ def clusters(draw: st.DrawFn, nodes: int) -> tuple[dict[str, Any], list[list[flo
 
 def virtual(method: str, config: Config, cluster: dict[str, Any], seconds: list[list[float]]) -> Ledger:
     """Simulate a run and check the conserved sums after every change."""
-    config = {**config, "cluster": {**config["cluster"], **cluster}}
+    config = config | {"cluster": {**config["cluster"], **cluster}}
     simulation = Simulation(config, torch.device("cpu"))
     simulation.cluster.seconds_of = lambda worker, draw: seconds[worker][draw % 3]
     ledger = Ledger(simulation, start_of(len(simulation.cluster.workers) + bool(simulation.cluster.servers)))

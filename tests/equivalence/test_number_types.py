@@ -15,7 +15,7 @@ from distsgd.algorithms.compression.sparse_2bit import Sparse2Bit
 from distsgd.algorithms.compression.sparsification import RandomK, TopK
 from distsgd.algorithms.decoupled_momentum import DeMo
 from distsgd.algorithms.worker import Group
-from distsgd.runner.layered import Layer, placed
+from distsgd.core.layers import Layer, placed
 
 WAYS = {
     "bfloat16": BFloat16(),

@@ -17,7 +17,7 @@ from harness import DOUBLE, SMALL, configure, relative, run, run_processes, simu
 from omegaconf import OmegaConf
 
 from distsgd.core.conf.build import locate
-from distsgd.runner.config import conf_dir, ranks
+from distsgd.runner.config import conf_dir
 from distsgd.runner.data.fashion_mnist import DEBIAN
 from distsgd.runner.schema import Config
 from distsgd.runner.training.simulated_run import simulate
@@ -142,7 +142,7 @@ def test_evaluations_and_bytes_sent_are_the_same(tmp_path, run):
     real.mkdir()
     virtual.mkdir()
     config = configure(*overrides)
-    run_processes(train_in, ranks(config), config, str(real))
+    run_processes(train_in, config.ranks, config, str(real))
     simulate(configure(*overrides, "launcher=simulated"), virtual, torch.device("cpu"))
     assert recorded(real) == recorded(virtual)
     assert (recorded(real)[1]["top1_centre"] is not None) == (config["evaluated_model"] == "centre")
@@ -178,7 +178,7 @@ def composed(method: str) -> Config:
 def shaped(method: str, shape: str) -> Config:
     config = deepcopy(composed(method))
     config["nodes"], config["gpus_per_node"], config["problem"]["dtype"] = SHAPES[shape]
-    config["dataset"]["train_samples"] = PER_EPOCH * ranks(config) * config["batch_size"]
+    config["dataset"]["train_samples"] = PER_EPOCH * config.ranks * config["batch_size"]
     return config
 
 
@@ -186,7 +186,7 @@ def shaped(method: str, shape: str) -> Config:
 def on_processes(shape: str) -> list[list[dict[str, Any]]]:
     """Run every method on real processes. Return the results by rank, then by method."""
     configs = [shaped(method, shape) for method in SYNCHRONOUS]
-    return run_processes(trajectories, ranks(configs[0]), configs)
+    return run_processes(trajectories, configs[0].ranks, configs)
 
 
 @cache

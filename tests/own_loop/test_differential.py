@@ -20,8 +20,8 @@ from torch.distributed.optim import ZeroRedundancyOptimizer
 from torch.nn.parallel import DistributedDataParallel
 
 from distsgd import DistributedOptimizer
+from distsgd.core.real.worker import OWN_BUFFERS
 from distsgd.errors import DistsgdError
-from distsgd.runner.runtimes.real.processes import OWN_BUFFERS
 
 SCRIPTS = int(os.environ.get("SCRIPTS", 25))  # for each method
 PERIOD, STEPS = 3, 11

@@ -20,7 +20,7 @@ from torch import nn
 from distsgd.core.elastic import timing
 from distsgd.core.elastic.membership import Membership
 from distsgd.core.elastic.rendezvous import Rendezvous
-from distsgd.own_loop.diagnosis.checks import checksum
+from distsgd.own_loop.script.fingerprints import checksum
 from distsgd.runner.runs.files import read_rows, replacing
 
 pytestmark = pytest.mark.multiproc

@@ -102,13 +102,13 @@ def said(command: Callable[[], Any], *arguments: str) -> str:
 
 
 def main(record: Path) -> None:
+    from runner.build import ConfigError
     from runner.composing import compose_all
     from runner.prepare import resolve
     from runner.results import run_folder
 
     from runner import experiments
     from runner import main as run_experiment
-    from runner.build import ConfigError
     from runner.data import prepare
 
     try:

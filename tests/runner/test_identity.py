@@ -10,7 +10,7 @@ from harness import configure
 
 from distsgd.core.conf.yaml_files import read_yaml
 from distsgd.runner import identity as identities
-from distsgd.runner.config import conf_dir, freeze, timing_only
+from distsgd.runner.config import conf_dir, freeze
 from distsgd.runner.identity import (
     DEFAULTS_SINCE,
     TIME_TO_COMPRESS,
@@ -93,7 +93,7 @@ def test_every_key_but_these_makes_another_run(overrides):
             assert changed_identity == identity(config), f"{key} must not matter where all layers are sent alike"
         elif key.removeprefix("cost.") in TIME_TO_COMPRESS and not config["compression"]:
             assert changed_identity == identity(config), f"{key} must not matter where nothing is compressed"
-        elif timing_only(config) and group in ("dataset", "model"):
+        elif config.timing_only and group in ("dataset", "model"):
             assert changed_identity == identity(config), f"{key} must not matter where nothing is trained"
         else:
             assert changed_identity not in seen, f"{key} makes the same run as {seen.get(changed_identity)}"
@@ -326,6 +326,6 @@ def test_a_cost_file_of_ones_own_keeps_its_runs_when_costs_name_a_network(tmp_pa
     typed = ("launcher=simulated", "cost=mine", "--config-dir", str(tmp_path))
     config = configure(*typed, "algorithm=sgp")
     assert config["cost"]["network"] is not None
-    assert identity(config) == identity({**config, "cost": {**config["cost"], "network": None}})
+    assert identity(config) == identity(config | {"cost": {**config["cost"], "network": None}})
     config = configure(*typed, "algorithm=decoupled_momentum")
-    assert identity(config) != identity({**config, "cost": {**config["cost"], "network": None}})
+    assert identity(config) != identity(config | {"cost": {**config["cost"], "network": None}})

@@ -12,8 +12,9 @@ from refusals import refused
 from torch import nn
 
 from distsgd import models
+from distsgd.core.layers import Layer
 from distsgd.runner.configuration.compose import compose
-from distsgd.runner.layered import Layer, ProductsInFloat32
+from distsgd.runner.layered import ProductsInFloat32
 from distsgd.runner.main import announcements
 from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.problem import Problem

@@ -11,7 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from distsgd.algorithms.compression.sparsification import random_places
-from distsgd.runner.randomness import generator, shuffled, stream_seed, uniform
+from distsgd.core.seeds import stream_seed
+from distsgd.runner.randomness import generator, shuffled, uniform
 
 int64 = st.integers(-(2**63), 2**63 - 1)
 

@@ -17,7 +17,6 @@ from distsgd.core.environment import env
 from distsgd.core.network.dialling import Dialler, Link, Relay
 from distsgd.core.network.sockets import Address
 from distsgd.core.network.streams import ProtocolError, Stream, framed_json, interrupt, read_json
-from distsgd.positional import also_by_position
 
 Key = tuple[Any, ...]  # identifies a message; it holds only text and numbers
 Padding = Callable[[list[Tensor]], list[Tensor]]  # returns the zeros that give a message its modelled size
@@ -27,7 +26,6 @@ MOST_BYTES = MEMORY_BYTES // 2  # of one message
 DTYPES = {name: each for name, each in vars(torch).items() if isinstance(each, torch.dtype) and name[0] != "q"}
 
 
-@also_by_position("excuses", "link")
 @dataclass(eq=False)
 class Peer:
     """One life of another worker."""

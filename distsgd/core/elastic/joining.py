@@ -6,13 +6,13 @@ from dataclasses import dataclass, field
 
 from distsgd.core.elastic import timing
 from distsgd.core.elastic.activity import Activity, Stage
-from distsgd.core.elastic.admitting import admit as admit
 from distsgd.core.elastic.connections import Peer
 from distsgd.core.elastic.following import Follower
-from distsgd.core.elastic.membership import Membership, PeerSettings, named
-from distsgd.core.elastic.packing import State as State
+from distsgd.core.elastic.membership import Membership
+from distsgd.core.elastic.packing import State
 from distsgd.core.elastic.rendezvous import NO_VIEW, View
 from distsgd.core.elastic.replica import Replica
+from distsgd.core.elastic.settings import PeerSettings, named
 from distsgd.core.elastic.spool import Spool
 from distsgd.core.elastic.transfer import EXTENT, STATE, BrokenTransferError, MakeRoom, Transfer, collected, opened
 from distsgd.core.environment import env
@@ -20,8 +20,6 @@ from distsgd.core.files import Row
 from distsgd.core.network import tls
 from distsgd.core.network.streams import reason
 from distsgd.errors import ConfigError, RunFailedError
-
-SHORTEST_DEATH_S = timing.SHORTEST_DEATH_S  # the released name
 
 
 def join(

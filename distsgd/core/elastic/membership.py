@@ -15,14 +15,12 @@ from distsgd.core.elastic.lookout import Lookout
 from distsgd.core.elastic.patience import Patience
 from distsgd.core.elastic.rendezvous import NO_VIEW, View
 from distsgd.core.elastic.roster import Roster
-from distsgd.core.elastic.settings import PeerSettings as PeerSettings
-from distsgd.core.elastic.settings import named as named
+from distsgd.core.elastic.settings import PeerSettings, named
 from distsgd.core.environment import env
 from distsgd.core.network.streams import reason
 from distsgd.errors import RunFailedError
 
 T = TypeVar("T")
-LONGEST_BEAT_S = timing.LONGEST_BEAT_S  # the released name
 
 
 class ExcludedError(Exception):

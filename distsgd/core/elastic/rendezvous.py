@@ -136,8 +136,6 @@ class Rendezvous:
         poll_s = max(timing.LONGEST_BEAT_S, self.store.poll_s)
         return (rewritten(changed, [], timing.REWRITTEN_S, poll_s) if known else None) or []
 
-    write_card, card = announce, record  # the released names
-
     def _numbers(self) -> list[int]:
         return [int(each[1]) for each in map(VIEW.fullmatch, self.store.names(str(self._team))) if each]
 

@@ -108,5 +108,3 @@ class Wire:
         value = wait()
         self.clock.count_wait(self.breakdown, start)
         return value
-
-    filling, stand = padding, sit_out_pause  # the released names

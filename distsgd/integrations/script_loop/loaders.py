@@ -30,6 +30,3 @@ class ScriptLoader:
         """A training loader has no such method, because its shares decide on the order."""
         if hasattr(self._loader, "set_epoch"):
             self._loader.set_epoch(epoch)
-
-
-TrainingLoader = ScriptLoader  # the released name

@@ -23,7 +23,6 @@ from distsgd.integrations.script_loop.earlier_files import EarlierFiles, numbers
 from distsgd.integrations.script_loop.evaluations import Evaluations
 from distsgd.integrations.script_loop.exits import is_raising
 from distsgd.integrations.script_loop.feeds import Feed, SplitBatches
-from distsgd.integrations.script_loop.feeds import Position as Position
 from distsgd.integrations.script_loop.replay import Replay
 from distsgd.own_loop.mean_model.averaging import Copy
 from distsgd.own_loop.ranks.watch import log

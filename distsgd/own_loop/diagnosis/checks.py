@@ -15,7 +15,6 @@ from distsgd.errors import ConfigError, require
 from distsgd.own_loop.diagnosis.warning import warn
 from distsgd.own_loop.method import Method
 from distsgd.own_loop.ranks.layout import Layout
-from distsgd.own_loop.script.fingerprints import checksum as checksum  # its released place
 from distsgd.own_loop.script.fingerprints import fingerprint
 from distsgd.own_loop.script.flat_model import FlatModel, is_sharded, local
 from distsgd.own_loop.script.inner import communicating, with_own_weights

@@ -18,7 +18,7 @@ from distsgd.own_loop.method import Method
 from distsgd.own_loop.script.fingerprints import checksum
 from distsgd.own_loop.script.flat_model import FlatModel, local
 from distsgd.own_loop.storage.model_state import plain_names
-from distsgd.own_loop.storage.placing import KERNEL_SWITCHES as KERNEL_SWITCHES
+from distsgd.own_loop.storage.placing import KERNEL_SWITCHES
 
 MOST_GROUPS = 10  # of frozen parameters with a checksum of their own. Every record of a worker holds them
 

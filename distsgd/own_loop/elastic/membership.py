@@ -38,7 +38,6 @@ from distsgd.own_loop.elastic.notices import Notices
 from distsgd.own_loop.elastic.ownership import Ownership
 from distsgd.own_loop.elastic.place import Place
 from distsgd.own_loop.elastic.quorum import Quorum
-from distsgd.own_loop.elastic.trainings import FINAL as FINAL
 from distsgd.own_loop.elastic.trainings import Training, last_training, open_training
 from distsgd.own_loop.mean_model.averaging import Weights
 from distsgd.own_loop.ranks.peers import NoPeers
@@ -516,6 +515,3 @@ class ElasticLoop:
             warn(text)
         elif self.local.rank == 0:
             log.warning("distsgd: %s", text)
-
-
-Membership = ElasticLoop  # the released name

@@ -13,9 +13,9 @@ from distsgd.algorithms.worker import Group
 from distsgd.core.elastic import timing
 from distsgd.core.elastic.endpoint import endpoint
 from distsgd.core.elastic.local_group import LocalGroup
-from distsgd.core.elastic.membership import PeerSettings
 from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.core.elastic.seats import MOST_MACHINES, Seats
+from distsgd.core.elastic.settings import PeerSettings
 from distsgd.core.joined import SPLIT, Joined
 from distsgd.core.meeting.client import Client
 from distsgd.core.meeting.places import store_at

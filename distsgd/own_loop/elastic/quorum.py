@@ -1,10 +1,9 @@
 """Decides whether the workers that are there may begin, if no living worker has a state."""
 
 from distsgd.core.elastic import timing
-from distsgd.core.elastic.membership import PeerSettings
 from distsgd.core.elastic.rendezvous import NO_VIEW
 from distsgd.core.elastic.seats import SILENT_S, living
-from distsgd.core.elastic.settings import named
+from distsgd.core.elastic.settings import PeerSettings, named
 from distsgd.core.environment import env
 from distsgd.errors import ConfigError, LoopError
 from distsgd.own_loop.ranks.watch import log

@@ -80,6 +80,3 @@ def wait_until_quiet(census: Callable[[], tuple[int, int, int]]) -> None:
             return
         before = now
         time.sleep(POLL_S)
-
-
-settle = wait_until_quiet  # the released name

@@ -10,14 +10,13 @@ import torch.distributed as dist
 from torch.distributed.rendezvous import rendezvous
 
 from distsgd.core.real import interfaces
-from distsgd.core.real.interfaces import interface as interface
+from distsgd.core.real.interfaces import interface
 from distsgd.runner.schema import Config
 
 
 @contextlib.contextmanager
 def process_group(config: Config) -> Iterator[None]:
     """Join the run's process group. The rank and the address come from the launcher's environment variables."""
-    config = Config.of(config)
     backend = "gloo" if config.backend == "gloo" else "cpu:gloo,cuda:nccl"
     timeout = timedelta(seconds=config.launcher.timeout_s)
     several_machines = config.launcher.on_slurm or config.launcher.rendezvous is not None

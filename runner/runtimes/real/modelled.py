@@ -112,5 +112,3 @@ class Modelled:
     def _sleep_until(self, time_s: float) -> None:
         if (left_s := time_s - self.clock.now()) > 0:
             time.sleep(left_s * self.clock.slower)
-
-    filling, stand = padding, sit_out_pause  # the released names

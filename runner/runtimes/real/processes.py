@@ -20,10 +20,7 @@ from distsgd.core.elastic.buckets import SurvivingBuckets
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.member import BatchQueue, Saved
 from distsgd.core.real.mesh import Mesh, new_group
-from distsgd.core.real.transport import MeanRequest as MeanRequest
-from distsgd.core.real.worker import OWN_BUFFERS as OWN_BUFFERS
-from distsgd.core.real.worker import GradientRequest as GradientRequest
-from distsgd.core.real.worker import RealWorker
+from distsgd.core.real.worker import OWN_BUFFERS, GradientRequest, RealWorker
 from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.problem import Problem
 from distsgd.runner.runtimes.elastic.ddp import SurvivingDDP

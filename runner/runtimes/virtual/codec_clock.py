@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from distsgd.algorithms.compression import encoding
 from distsgd.algorithms.worker import Group, Vector
 from distsgd.core.member import Member
+from distsgd.core.stand_in import StandIn
 from distsgd.runner.cluster.codecs import Speeds
-from distsgd.runner.runtimes.gradients import StandIn
 from distsgd.runner.runtimes.virtual.engine import Pending
 from distsgd.runner.runtimes.virtual.hardware import Hardware
 

@@ -14,12 +14,12 @@ from typing import Any
 
 from distsgd.algorithms.worker import Vector
 from distsgd.core.handles import Ready
+from distsgd.core.member import Buffers
 from distsgd.core.missed import Missed
 from distsgd.core.serialization import instances_in, without_messages
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.cluster.failures import Failures, Happening
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.runtimes.gradients import Buffers
 from distsgd.runner.runtimes.virtual.reductions import Collective, Reduction
 from distsgd.runner.runtimes.virtual.simulator import Cluster, VirtualWorker
 

@@ -10,11 +10,12 @@ from torch import Tensor
 from distsgd.algorithms.worker import Payload
 from distsgd.core.accounting import all_reduce_bytes
 from distsgd.core.member import share_of
+from distsgd.core.seeds import stream_seed
+from distsgd.core.stand_in import STAND_IN, StandIn
 from distsgd.runner.cluster.cost import Cost, reduced_at
 from distsgd.runner.cluster.doubling import vectors_sent
 from distsgd.runner.cluster.links import Link, Network
-from distsgd.runner.randomness import stream_seed
-from distsgd.runner.runtimes.gradients import STAND_IN, Source, StandIn
+from distsgd.runner.runtimes.gradients import Source
 from distsgd.runner.runtimes.virtual.engine import Engine
 from distsgd.runner.runtimes.virtual.sharing import Sharing
 

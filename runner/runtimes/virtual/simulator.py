@@ -18,13 +18,13 @@ from distsgd.algorithms.compression.encoding import Compression
 from distsgd.algorithms.topology import Graph
 from distsgd.algorithms.worker import Group, Handle, Layer, Payload, Vector
 from distsgd.core.handles import Ready, then
-from distsgd.core.member import BatchQueue, Member, S, share_of
+from distsgd.core.member import BatchQueue, Buffers, Member, S, share_of
 from distsgd.core.torch_shortcuts import is_untouched
 from distsgd.core.vectors import as_it_is, snapshot
 from distsgd.runner.cluster.codecs import speeds_of
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.optimizer import LocalOptimizer
-from distsgd.runner.runtimes.gradients import UNKNOWN_LAYERS, Buffers, Work
+from distsgd.runner.runtimes.gradients import UNKNOWN_LAYERS, Work
 from distsgd.runner.runtimes.virtual.codec_clock import CodecClock, Pipeline
 from distsgd.runner.runtimes.virtual.engine import Task, VirtualClock
 from distsgd.runner.runtimes.virtual.exchange import Exchange
@@ -59,8 +59,6 @@ class Cluster(Hardware):
     def set_members(self, workers: list[VirtualWorker], servers: list[VirtualWorker]) -> None:
         self.workers, self.servers, self.members = workers, servers, workers + servers
         self.farewells.inboxes = [member.letters for member in self.members]
-
-    settle = set_members  # the released name
 
     def start(self, worker: VirtualWorker, run: Run, yielded: Callable[[Vector], None]) -> None:
         """Start a worker's algorithm now."""

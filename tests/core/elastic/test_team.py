@@ -12,10 +12,11 @@ import torch.distributed as dist
 from commandline import until
 from harness import run_processes
 
-from distsgd.core.elastic import joining, timing
+from distsgd.core.elastic import admitting, joining, timing
 from distsgd.core.elastic.activity import Stage
-from distsgd.core.elastic.membership import ExcludedError, Membership, PeerSettings
+from distsgd.core.elastic.membership import ExcludedError, Membership
 from distsgd.core.elastic.rendezvous import Rendezvous, View
+from distsgd.core.elastic.settings import PeerSettings
 from distsgd.core.elastic.sums import Sums
 from distsgd.core.environment import env
 from distsgd.runner.errors import RunFailedError
@@ -255,7 +256,7 @@ def test_a_returning_worker_gets_the_state_of_the_first(tmp_path):
         back, pause = pool.submit(joined, seat(tmp_path, 1, 3), 5), threading.Event()
         while not back.done() and not pause.wait(0.01):
             for team in members[2::-2]:
-                joining.admit(team, lambda team=team: {"of": torch.tensor(team.rank)}, from_neighbour=False)
+                admitting.admit(team, lambda team=team: {"of": torch.tensor(team.rank)}, from_neighbour=False)
         team, state = back.result()
         team.close()
     assert state == {"of": 0}  # and not its checkpoint
@@ -268,7 +269,7 @@ def test_a_slow_handover_starts_again_only_if_its_sender_leaves(tmp_path, leaver
         back, pause, held = pool.submit(joined, seat(tmp_path, 1, 3)), threading.Event(), []
         send = members[0].links.send
         members[0].links.send = lambda *message: held.append(message) if message[1][0] == "state" else send(*message)
-        while not joining.admit(members[0], dict, from_neighbour=False, padding=lambda _: [torch.zeros(5)]):
+        while not admitting.admit(members[0], dict, from_neighbour=False, padding=lambda _: [torch.zeros(5)]):
             pause.wait(0.01)
         members[leaver].close()
         stayer = members[2 - leaver]
@@ -278,7 +279,7 @@ def test_a_slow_handover_starts_again_only_if_its_sender_leaves(tmp_path, leaver
         for message in held:
             send(*message)
         while not back.done() and not pause.wait(0.01):
-            joining.admit(stayer, lambda: {"second try": True}, from_neighbour=False)
+            admitting.admit(stayer, lambda: {"second try": True}, from_neighbour=False)
         team, state = back.result()
         team.close()
     assert state == ({"second try": True} if leaver == 0 else {})

@@ -18,10 +18,10 @@ import torch
 from torch import nn
 from torch.testing._internal.two_tensor import TwoTensor
 
-from distsgd.core.elastic import joining, packing, spool, timing, transfer
-from distsgd.core.elastic.membership import PeerSettings
+from distsgd.core.elastic import admitting, joining, packing, spool, timing, transfer
 from distsgd.core.elastic.packing import packed, unpacked
 from distsgd.core.elastic.rendezvous import Rendezvous
+from distsgd.core.elastic.settings import PeerSettings
 from distsgd.errors import ConfigError, RunFailedError
 
 PIECE = 1000
@@ -153,7 +153,7 @@ class Team:
 
         until(lambda: len(self.donor.waiting()) == count)
         with mock.patch.object(self.donor.links, "send", watched):
-            return joining.admit(self.donor, lambda: state, from_neighbour=False)
+            return admitting.admit(self.donor, lambda: state, from_neighbour=False)
 
 
 def until(holds):

@@ -11,8 +11,8 @@ import pytest
 import torch.distributed as dist
 
 from distsgd.core.real import interfaces
+from distsgd.core.real.interfaces import interface
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.runtimes.real.group import interface
 
 
 def test_this_machine_has_a_loopback():

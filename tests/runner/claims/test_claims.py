@@ -25,8 +25,9 @@ from distsgd.runner.claims.answers import (
     smaller,
 )
 from distsgd.runner.claims.assumptions import COSTS, COSTS_NOTE, GPU_ALONE, SYSTEM_OF_2019
+from distsgd.runner.claims.checks import CHECKS
 from distsgd.runner.claims.evidence import SEEDS, Evidence, Values, by_seed
-from distsgd.runner.claims.register import CHECKS, Judged, judge, published
+from distsgd.runner.claims.register import Judged, judge, published
 from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.resolve import resolve

@@ -70,7 +70,7 @@ def test_a_custom_file_without_the_defaults_list(group, begin):
             key = "compute" if group == "cluster" else "of" if node else "_target_"
             with refused(f"{group}.{key}", mentions=f"defaults: [{begin}]"):
                 make.check(
-                    {**config, group: {"inter": {}, "intra": {}, "reduction": "ring"} if group == "cluster" else node}
+                    config | {group: {"inter": {}, "intra": {}, "reduction": "ring"} if group == "cluster" else node}
                 )
     config["cluster"]["compute"] = {"seconds": 0.1}
     with refused("cluster.compute._target_", mentions="defaults: [10gbe]"):
@@ -144,9 +144,3 @@ def test_a_trace_that_has_changed_since_is_refused(tmp_path):
     trace.write_text('{"worker": 0, "step": 1, "compute_s": 0.2}\n')
     with refused("cluster.compute.trace", trace, mentions="changed"):
         make.seconds_of(config)
-
-
-@pytest.mark.parametrize("part", ["cost", "compute", "failures", "network", "server_nodes", "workers_per_node"])
-def test_a_plain_dict_works_as_a_configuration(part):
-    config = configure(*TIMING)
-    assert getattr(make, part)(dict(config)) == getattr(make, part)(config)

@@ -12,11 +12,12 @@ from pathlib import Path
 
 import pytest
 
+from distsgd.core import resources
 from distsgd.core.real import interfaces
 from distsgd.runner.commands import doctor, surroundings
 from distsgd.runner.commands.findings import Finding
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.machine import locks, resources, sockets, variables
+from distsgd.runner.machine import locks, sockets, variables
 
 GB = 1_000_000_000
 Usage = namedtuple("Usage", "total used free")

@@ -10,9 +10,9 @@ from refusals import refused
 
 from distsgd.algorithms import topologies
 from distsgd.algorithms.stepwise import Stepwise
-from distsgd.runner.config import workers
+from distsgd.core.conf.graphs import make_schedule
 from distsgd.runner.configuration.factories import make_algorithm
-from distsgd.runner.configuration.graphs import make_graph, make_schedule
+from distsgd.runner.configuration.graphs import make_graph
 from distsgd.runner.data.files import notes
 from distsgd.runner.identity import content
 from distsgd.runner.schema import Config
@@ -22,7 +22,7 @@ COMPLETE = {"_target_": "algorithms.topologies.complete"}
 
 
 def graph(config: Config, per_epoch: int):
-    return make_graph(config, make_algorithm(config), workers(config), per_epoch)
+    return make_graph(config, make_algorithm(config), config.workers, per_epoch)
 
 
 def test_phases_begin_at_their_epoch():

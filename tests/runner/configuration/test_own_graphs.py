@@ -12,9 +12,9 @@ from refusals import refused
 
 import distsgd
 from distsgd.algorithms import topologies
+from distsgd.core.conf.graphs import make_schedule
 from distsgd.runner import main
 from distsgd.runner.configuration import provenance
-from distsgd.runner.configuration.graphs import make_schedule
 from distsgd.runner.data.files import notes
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.identity import UNKNOWN, chosen, content, identity

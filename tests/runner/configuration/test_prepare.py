@@ -10,10 +10,11 @@ import torch
 from harness import configure
 from refusals import refused
 
-from distsgd.runner.config import global_batch_size, ranks, scaled_lr, time_as_for, workers
+from distsgd.runner.config import scaled_lr
 from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.factories import make_algorithm, make_model, make_sampler, make_span
-from distsgd.runner.configuration.resolve import Resolver, local_ranks, resolve
+from distsgd.runner.configuration.launcher_rules import local_ranks
+from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.data import load
 
 
@@ -49,9 +50,9 @@ def test_batch_size_left_open(overrides, batch_size):
 
 def test_sizes():
     by_node = configure("nodes=2", "gpus_per_node=3", "batch_size=5")
-    assert (ranks(by_node), workers(by_node), global_batch_size(by_node), local_ranks(by_node)) == (6, 2, 30, 6)
+    assert (by_node.ranks, by_node.workers, by_node.global_batch_size, local_ranks(by_node)) == (6, 2, 30, 6)
     by_gpu = configure("nodes=2", "gpus_per_node=3", "batch_size=5", "algorithm.worker=gpu")
-    assert (ranks(by_gpu), workers(by_gpu), global_batch_size(by_gpu)) == (6, 6, 30)
+    assert (by_gpu.ranks, by_gpu.workers, by_gpu.global_batch_size) == (6, 6, 30)
     elsewhere = ("launcher=local", "launcher.rendezvous=10.0.0.1:29500", "launcher.node_rank=1")
     assert local_ranks(configure("nodes=2", "gpus_per_node=3", *elsewhere)) == 3
 
@@ -60,7 +61,7 @@ def test_no_worker_said_is_a_node():
     config = configure("nodes=2", "gpus_per_node=2")
     for worker in ({}, {"worker": None}, {"worker": "node"}):
         node = {key: value for key, value in config["algorithm"].items() if key != "worker"}
-        assert workers({**config, "algorithm": node | worker}) == 2
+        assert (config | {"algorithm": node | worker}).workers == 2
 
 
 def test_resolving_twice_changes_nothing():
@@ -75,7 +76,7 @@ def test_the_initial_parameters_are_a_function_of_the_seed_alone():
 
     def first(**changes) -> torch.Tensor:
         torch.rand(3)  # advance the global generator
-        return torch.nn.utils.parameters_to_vector(make_model({**config, **changes}, dataset).parameters()).detach()
+        return torch.nn.utils.parameters_to_vector(make_model(config | changes, dataset).parameters()).detach()
 
     model = first()
     assert torch.equal(first(), model)
@@ -162,15 +163,6 @@ def test_gpus_that_are_not_there_are_refused(overrides, facts):
 def test_without_gpus_auto_is_gloo_on_cpus():
     config = configure("nodes=2")
     assert (config["device"], config["backend"]) == ("cpu", "gloo")
-
-
-def test_plain_dicts_are_resolved_in_place():
-    [(composed, _)] = compose(["dry_run=true"])
-    resolver = Resolver()
-    for seed in (0, 1):  # the second comes from the resolver's cache
-        plain = copy.deepcopy({**composed, "seed": seed})
-        assert resolver(plain) == plain
-        assert (plain["seed"], plain["batch_size"], time_as_for(plain)) == (seed, 32, None)
 
 
 def test_the_learning_rate_can_be_scaled_before_resolving():

@@ -13,7 +13,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 from refusals import refused
 
-from distsgd.runner import config as configs
 from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.configuration.slurm_settings import Settings, minutes, parameters, shape
@@ -268,11 +267,11 @@ def test_cores_are_those_of_threads_and_loaders_and_srun_is_told_too() -> None:
 @pytest.mark.parametrize("shards", [0, 1, 3])
 @pytest.mark.parametrize("placement", ["beside_0", "own"])
 def test_each_process_is_the_part_of_one_task(nodes: int, gpus: int, shards: int, placement: str) -> None:
-    config = {"nodes": nodes, "gpus_per_node": gpus, "servers": shards, "server": {"placement": placement}}
+    config = Config({"nodes": nodes, "gpus_per_node": gpus, "servers": shards, "server": {"placement": placement}})
     of_job, per_node = shape(config)
     parts = [(node, place(config, node, local)) for node in range(of_job) for local in range(per_node)]
     ranks = [part.rank for _, part in parts if part.rank is not None]
-    assert sorted(ranks) == list(range(configs.processes(config)))
+    assert sorted(ranks) == list(range(config.processes))
     training = [(node, part) for node, part in parts if part.rank is not None and part.rank < nodes * gpus]
     assert all(part.rank == node * gpus + part.local_rank for node, part in training)
     beside = [node for node, part in parts if part.rank is not None and part.rank >= nodes * gpus]

@@ -7,8 +7,8 @@ import pytest
 from harness import configure
 from refusals import refused
 
+from distsgd.core import resources
 from distsgd.runner.configuration import launcher_rules
-from distsgd.runner.machine import resources
 
 
 @pytest.fixture(autouse=True)

@@ -24,9 +24,10 @@ from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.experiments import app
 from distsgd.runner.planning.measuring import Own
+from distsgd.runner.planning.plan import ACCUMULATION
 from distsgd.runner.planning.surviving import Hazard
 from distsgd.runner.racing import length, usage
-from distsgd.runner.racing.candidates import ACCUMULATION, ALONE, PERIOD, Candidate, field, variations
+from distsgd.runner.racing.candidates import ALONE, PERIOD, Candidate, field, variations
 from distsgd.runner.racing.journal import KeptTrack
 from distsgd.runner.racing.loop import training_loop
 from distsgd.runner.racing.task import make_task

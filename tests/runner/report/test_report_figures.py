@@ -13,6 +13,7 @@ from matplotlib.figure import Figure
 from refusals import refused
 
 from distsgd.runner.report import figures, frames
+from distsgd.runner.report.breakdowns import SPLIT
 from distsgd.runner.report.curves import csv_of, folded_curves, top1_curve
 from distsgd.runner.report.labels import DISTINCT, Labels
 from distsgd.runner.runs.finding import find_runs
@@ -108,7 +109,7 @@ def test_the_time_of_an_epoch_is_split_into_stacked_bars(results: Path) -> None:
         for n in (4, 8)
     ]
     below = np.zeros(2)
-    for bars, share, label in zip(axis.containers, (0.75, 0.2, 0.05), figures.SPLIT.values(), strict=True):
+    for bars, share, label in zip(axis.containers, (0.75, 0.2, 0.05), SPLIT.values(), strict=True):
         assert bars.get_label() == label
         np.testing.assert_allclose([bar.get_y() for bar in bars], below)
         np.testing.assert_allclose([bar.get_height() for bar in bars], share * np.array(seconds))

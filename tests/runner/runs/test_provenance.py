@@ -13,6 +13,7 @@ from harness import configure
 from PIL import Image
 
 from distsgd.runner.configuration import code_fingerprint, provenance
+from distsgd.runner.configuration.code_fingerprint import OURS
 from distsgd.runner.data.dataset import InMemory
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.identity import GROUPS, UNKNOWN, identity
@@ -91,7 +92,7 @@ def test_only_the_modules_that_came_with_this_project_are_its_own():
     for package in ("algorithms", "models"):
         modules = {path.stem for path in (ROOT / package).glob("[a-z]*") if path.suffix == ".py" or path.is_dir()}
         built_in = {name for name in modules if not code_fingerprint.is_own(f"distsgd.{package}.{name}")}
-        assert built_in == {*provenance.OURS[package].split()}
+        assert built_in == {*OURS[package].split()}
     mine, ours = {"_target_": "distsgd.algorithms.mine.Mine"}, {"_target_": "distsgd.models.mlp"}
     assert code_fingerprint.own_targets(naming(algorithm=mine, model=ours)) == {mine["_target_"]}
     assert not code_fingerprint.is_own("models")

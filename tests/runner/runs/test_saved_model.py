@@ -12,9 +12,10 @@ from saved_scores import VIRTUAL, assert_has_score, finished, no_room
 from torch import nn
 
 import distsgd
+from distsgd.core import weights_file
 from distsgd.core.meeting.blobs import write_blob
 from distsgd.core.meeting.folder import Folder
-from distsgd.runner import main, weights_file
+from distsgd.runner import main
 from distsgd.runner.launchers import shipping
 from distsgd.runner.launchers.planned_runs import PlannedRun
 from distsgd.runner.runs import checkpoints, saved_model

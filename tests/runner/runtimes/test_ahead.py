@@ -17,7 +17,7 @@ STEPS = 3
 
 
 def ahead(config: Config, **settings: Any) -> Config:
-    return {**config, "algorithm": {"_target_": "ahead.Ahead", **settings}}
+    return config | {"algorithm": {"_target_": "ahead.Ahead", **settings}}
 
 
 @pytest.mark.parametrize("parts", [1, 4])
@@ -43,7 +43,7 @@ def test_a_transfer_shares_the_links_with_a_mean_in_flight(part, mean_s, message
     """After 1 s of computing, a transfer of 4 s starts to share the links with the rest of the mean."""
     config = timing(1, 2, "cost.message_bytes=4000000000")
     for sends, times in (("message", [mean_s, message_s]), ("gradient", [message_s, message_s])):
-        played = play({**config, "algorithm": {"_target_": "ahead.Beside", "part": part, "sends": sends}})
+        played = play(config | {"algorithm": {"_target_": "ahead.Beside", "part": part, "sends": sends}})
         assert played.times == [pytest.approx(times)] * 2
 
 

@@ -34,7 +34,7 @@ def method(name: str, *overrides: str) -> Config:
     of = "async_sgd" if name == "Served" else "allreduce"
     budget = ("algorithm.budget=equal",) if name == "Served" else ()
     config = composed(of, "epochs=2", *budget, *overrides)
-    return {**config, "algorithm": {"_target_": f"in_place.{name}"}}
+    return config | {"algorithm": {"_target_": f"in_place.{name}"}}
 
 
 def virtually(config: Config) -> Tensor:
@@ -129,14 +129,14 @@ def test_in_place_steps_do_not_change_the_start_of_a_block(option):
     told = []
     for base in ("BareStep", "BareStepInPlace"):
         base = {"_target_": f"in_place.{base}"}
-        told.append(virtually({**config, "algorithm": {**config["algorithm"], "base": base}}))
+        told.append(virtually(config | {"algorithm": {**config["algorithm"], "base": base}}))
     assert torch.equal(*told)
 
 
 def test_a_subclass_that_works_in_place_does_not_change_the_anchors():
     config = configure("algorithm=hier_sasgd", *SMALL, *VIRTUAL, "nodes=4", "gpus_per_node=1", "steps=20")
     kinds = [{**config["algorithm"], "_target_": f"in_place.{kind}"} for kind in ("Shrinking", "ShrinkingInPlace")]
-    assert torch.equal(*(virtually({**config, "algorithm": kind}) for kind in kinds))
+    assert torch.equal(*(virtually(config | {"algorithm": kind}) for kind in kinds))
 
 
 def test_plain_copies_are_used_if_torch_lacks_copy_on_write(monkeypatch):

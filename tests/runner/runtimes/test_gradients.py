@@ -12,9 +12,10 @@ from torch import nn
 from virtual import play, timing
 
 from distsgd import models
+from distsgd.core.stand_in import STAND_IN
 from distsgd.models.layers import Dropout
 from distsgd.runner.problem import Problem
-from distsgd.runner.runtimes.gradients import STAND_IN, Batched, NoGradients, Pool, Replicas
+from distsgd.runner.runtimes.gradients import Batched, NoGradients, Pool, Replicas
 from distsgd.runner.training.simulated_run import simulate
 
 pytestmark = pytest.mark.usefixtures("one_thread")

@@ -56,7 +56,7 @@ def computed(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 def run(folder: Path, config: Config, dirty: bool = False) -> dict[str, str]:
     folder.mkdir(parents=True)
-    config = {**config, "results_dir": str(folder.parent)}  # type: ignore[assignment]
+    config = config | {"results_dir": str(folder.parent)}
     (folder / "environment.json").write_text(json.dumps({"torch": "2", "command": folder.name, "dirty": dirty}))
     simulate(config, folder, torch.device("cpu"))
     return {name: (folder / name).read_text() for name in ("rank-00000.jsonl", "evaluations.jsonl", "summary.json")}
@@ -99,7 +99,7 @@ def test_training_is_not_reused_if_its_results_could_differ(tmp_path: Path, comp
     assert trains("other rows", "record_every=3")
     assert trains("anew", "rerun=true")
     assert trains("by edited code", dirty=True)
-    with_code = {**configure(*TASK, *SLOW), "code": "3fa9c1"}
+    with_code = configure(*TASK, *SLOW) | {"code": "3fa9c1"}
     del computed[:]
     run(tmp_path / "by code of one's own", with_code)  # type: ignore[arg-type]
     assert computed

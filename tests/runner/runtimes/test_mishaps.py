@@ -12,7 +12,6 @@ from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
 from virtual import CPU, Played, changed, play, timing
 
-from distsgd.runner.config import workers
 from distsgd.runner.errors import ConfigError, RunFailedError
 from distsgd.runner.training.simulation import Simulation
 
@@ -307,7 +306,7 @@ def entries(draw):
 )
 def test_nobody_is_stuck_and_the_same_plan_gives_the_same_run(method, plan, detection, seconds):
     config = changed(TORMENTED[method], failures__plan=plan, failures__detection_s=detection)
-    assert workers(config) == 4
+    assert config.workers == 4
 
     def told():
         try:

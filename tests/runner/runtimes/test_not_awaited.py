@@ -4,13 +4,14 @@ import pytest
 import torch
 
 from distsgd.core.real import exchange, messages
-from distsgd.runner.runtimes.real import processes
+from distsgd.core.real.transport import MeanRequest
+from distsgd.core.real.worker import GradientRequest
 from distsgd.runner.runtimes.virtual import messages as virtual_messages
 from distsgd.runner.runtimes.virtual import reductions, simulator
 from distsgd.runner.training import process
 
 TYPES = (
-    *(processes.GradientRequest, processes.MeanRequest, exchange.Exchange, messages.Receipt),
+    *(GradientRequest, MeanRequest, exchange.Exchange, messages.Receipt),
     *(
         reductions.Gradient,
         reductions.ReducedGradient,
@@ -36,5 +37,5 @@ def test_other_errors_get_no_hint() -> None:
 
 def test_a_gradient_that_reaches_the_optimizer_without_await_gets_the_hint() -> None:
     with pytest.raises(TypeError) as caught:
-        torch.zeros(1).grad = type(processes.GradientRequest.__name__, (), {})()
+        torch.zeros(1).grad = type(GradientRequest.__name__, (), {})()
     assert "await worker.gradient" in process.describe_error(caught.value)

@@ -19,7 +19,7 @@ from distsgd.algorithms.worker import Group
 from distsgd.core.clock import TrainingClock
 from distsgd.core.real.mesh import NO_TIMEOUT, Mesh, new_group
 from distsgd.core.real.messages import Post
-from distsgd.runner.machine.halting import default_store
+from distsgd.core.real.store import default_store
 from distsgd.runner.runtimes.real import consistent_cut, group
 from distsgd.runner.schema import Config
 from distsgd.runner.training.process import describe_error

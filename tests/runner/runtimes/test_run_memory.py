@@ -13,7 +13,7 @@ from memory.live_bytes import counting
 from small_pieces import small_pieces
 
 from distsgd.core import torch_shortcuts
-from distsgd.runner.machine.halting import default_store
+from distsgd.core.real.store import default_store
 from distsgd.runner.training import components
 from distsgd.runner.training.evaluation import Evaluator
 from distsgd.runner.training.train import train

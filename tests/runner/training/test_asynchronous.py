@@ -14,7 +14,6 @@ import torch.distributed as dist
 from commandline import rows, type_in
 from harness import SMALL, configure, run_processes
 
-from distsgd.runner.config import ranks, servers
 from distsgd.runner.configuration.factories import make_optimizer, make_sampler
 from distsgd.runner.data import load
 from distsgd.runner.data.sampling import QueuedBatches
@@ -217,8 +216,8 @@ def real(tmp_path_factory: pytest.TempPathFactory) -> dict[Case, Records]:
     shapes: dict[tuple[int, int], list[Case]] = {}
     for case in CASES:
         config = configuration(case, "local")
-        assert ranks(config) + servers(config) == 4
-        shapes.setdefault((servers(config), case[2]), []).append(case)
+        assert config.ranks + config.servers == 4
+        shapes.setdefault((config.servers, case[2]), []).append(case)
     found = {}
     for cases in shapes.values():
         folders = {case: tmp_path_factory.mktemp("real") for case in cases}
@@ -289,7 +288,7 @@ def test_an_epoch_that_a_slow_worker_never_reaches_is_evaluated_too(tmp_path: Pa
     """The slow worker is still on its first mini-batch when the others have used up the budget."""
     config = of("gossip_push", 4, "shared", "simulated")
     compute = {**config["cluster"]["compute"], "slow": {3: 1000.0}}
-    simulate({**config, "cluster": {**config["cluster"], "compute": compute}}, tmp_path, CPU)
+    simulate(config | {"cluster": {**config["cluster"], "compute": compute}}, tmp_path, CPU)
     evaluations, _, _ = records(tmp_path)
     assert [row["epoch"] for row in evaluations] == [1.0, 2.0, 3.0]
 

@@ -9,7 +9,6 @@ import torch
 from harness import DOUBLE, HEAVY_BALL, SMALL, configure, relative, run_processes
 from torch import Tensor, nn
 
-from distsgd.runner.config import ranks
 from distsgd.runner.configuration.factories import make_model, make_sampler
 from distsgd.runner.data import load
 from distsgd.runner.problem import Problem, make_problem
@@ -234,7 +233,7 @@ def test_the_processes_of_one_worker_share_the_work_and_find_the_same():
 )
 def test_evaluation_never_changes_the_training(method):
     config = configure("nodes=2", "epochs=3", *method, *HEAVY_BALL)
-    for without, evaluated in run_processes(trajectories, ranks(config), config, 3):
+    for without, evaluated in run_processes(trajectories, config.ranks, config, 3):
         assert without.shape[0] == 3
         assert relative(without[-1], without[0]) > 0
         assert torch.equal(evaluated, without)

@@ -13,7 +13,6 @@ from harness import SMALL, configure, run_processes
 from hypothesis import given
 from hypothesis import strategies as st
 
-from distsgd.runner.config import processes
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import identity
 from distsgd.runner.launchers.progress import View
@@ -45,7 +44,7 @@ def evaluations(*overrides: str) -> list[Row]:
         if config.launcher.simulated:
             simulate(config, Path(folder), CPU)
         else:
-            run_processes(train_in, processes(config), config, folder)
+            run_processes(train_in, config.processes, config, folder)
         return [json.loads(line) for line in Path(folder, "evaluations.jsonl").read_text().splitlines()]
 
 

@@ -10,7 +10,7 @@ import pytest
 import torch
 from harness import SMALL, configure, run_processes
 
-from distsgd.runner.config import freeze, ranks
+from distsgd.runner.config import freeze
 from distsgd.runner.identity import identity
 from distsgd.runner.schema import Config
 from distsgd.runner.training.recording import COUNTERS
@@ -34,9 +34,9 @@ class Recorded:
         self.config = configure(*overrides)
         folder.mkdir()
         (folder / "config.yaml").write_text(freeze(self.config))
-        run_processes(train_in, ranks(self.config), self.config, str(folder))
+        run_processes(train_in, self.config.ranks, self.config, str(folder))
         self.names = {path.name for path in folder.iterdir()}
-        self.ranks = [self.read(folder / f"rank-{rank:05d}.jsonl") for rank in range(ranks(self.config))]
+        self.ranks = [self.read(folder / f"rank-{rank:05d}.jsonl") for rank in range(self.config.ranks)]
         self.ends = [rows[-1]["time_s"] for rows in self.ranks]
         self.evaluations = self.read(folder / "evaluations.jsonl")
         self.summary = json.loads((folder / "summary.json").read_text(), parse_constant=self.refuse)

@@ -1,3 +1,0 @@
-from distsgd.runner.moved import forward
-
-forward(__name__, "distsgd.core.conf.declarations")

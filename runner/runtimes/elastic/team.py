@@ -1,8 +1,0 @@
-from distsgd.runner.moved import forward
-
-forward(
-    __name__,
-    "distsgd.core.elastic.membership",
-    Team="Membership",
-    Seat="PeerSettings",
-)
