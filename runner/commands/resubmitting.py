@@ -11,7 +11,7 @@ from rich.console import Console
 
 from distsgd.runner import data
 from distsgd.runner.commands.options import say
-from distsgd.runner.configuration import provenance
+from distsgd.runner.configuration import data_fingerprint, provenance
 from distsgd.runner.errors import ConfigError, RunFailedError
 from distsgd.runner.launchers import jobs, local
 from distsgd.runner.launchers.launch import run_all
@@ -56,7 +56,7 @@ def _unchanged(cells: Sequence[Cell]) -> Iterator[Cell]:
             provenance.check(config)
             provenance.import_code(config)
             if not (config.timing_only or config.is_analytic):
-                provenance.check_data(config, prepare(json.dumps(config.dataset)))
+                data_fingerprint.check_data(config, prepare(json.dumps(config.dataset)))
         except (ConfigError, RunFailedError) as error:
             say(f"{run_folder(config)}: not resubmitted: {error}")
         else:

@@ -48,7 +48,7 @@ def make_task(config: Config, device: torch.device, rank: int = 0) -> tuple[Data
     """Return the data of a process, still on the CPU, and the problem on its device."""
     import torch
 
-    from distsgd.runner.configuration.provenance import load_checked
+    from distsgd.runner.configuration.data_fingerprint import load_checked
     from distsgd.runner.problem import make_problem
     from distsgd.runner.quadratics import LeastSquares, Quadratics
 

@@ -1,7 +1,7 @@
 """Record which code and data made a run, and explain how it differs from earlier runs with the same settings.
 
 The fingerprints of the code, the graph, the split and the data are part of a run's identity. Installed code and what is
-built in have none. `code_fingerprint`, `graphs` and `samplers` compute the first three, and this module the last.
+built in have none. `code_fingerprint`, `graphs`, `samplers` and `data_fingerprint` compute them.
 `data` names the data in reports.
 """
 
@@ -20,14 +20,11 @@ from distsgd.core.conf import names
 from distsgd.core.conf.build import locate, targets
 from distsgd.runner import corrections
 from distsgd.runner.config import select
-from distsgd.runner.configuration import code_fingerprint
+from distsgd.runner.configuration import code_fingerprint, data_fingerprint
 from distsgd.runner.configuration.code_fingerprint import is_own, of_code, own_targets
 from distsgd.runner.configuration.graphs import check_graph
-from distsgd.runner.configuration.loaders import default_loaders
-from distsgd.runner.data import load as load_dataset
 from distsgd.runner.data.files import note
-from distsgd.runner.errors import RunFailedError
-from distsgd.runner.identity import GROUPS, PROVENANCE, UNKNOWN, chosen, content, flat, following_from_steps
+from distsgd.runner.identity import PROVENANCE, UNKNOWN, chosen, content, flat, following_from_steps
 from distsgd.runner.runs import checkpoints, configured
 from distsgd.runner.runs.folder import RunFolder, group_folders, run_folder
 from distsgd.runner.runs.permissions import exists
@@ -35,38 +32,17 @@ from distsgd.runner.schema import Config
 
 if TYPE_CHECKING:
     from distsgd.runner.data.dataset import Dataset
-    from distsgd.runner.network import Trial
 
 
 def record(config: Config, dataset: Dataset | None) -> None:
     """Write the fingerprints into a configuration. If the run already exists without them, mark them as unknown."""
     if code := of_code(config):
         config["code"] = code
-    if dataset is not None and (found := _of_data(config, dataset)):
-        config["data"], config["data_fingerprint"] = found
-    if dataset is not None and not config.is_analytic:
-        _record_split(config, dataset)
+    if dataset is not None:
+        data_fingerprint.record(config, dataset)
     _note_default_files(config)
-    if new := _new_corrections(config, dataset):
-        config["corrections"] = [*config.corrections, *new]
     if not config.rerun:
         _adopt_earlier_run(config)
-
-
-def _record_split(config: Config, dataset: Dataset) -> None:
-    if (found := _of_split(config, dataset)) is None:
-        return
-    if found == _of_split(config, dataset):
-        config["split_fingerprint"] = found
-    else:
-        problem = "gives another split at each call, so its processes may disagree; use its argument `seed`"
-        note(f"warning: sampling={chosen(config, 'sampling')}: {problem}")
-
-
-def _of_split(config: Config, dataset: Dataset) -> str | None:
-    from distsgd.runner.configuration.samplers import split_fingerprint
-
-    return split_fingerprint(config, dataset.train_labels)
 
 
 def _note_default_files(config: Config) -> None:
@@ -96,26 +72,6 @@ def check(config: Config) -> None:
     """Fail if the user's code or graph has changed since the run was configured."""
     code_fingerprint.check(config)
     check_graph(config)
-
-
-def record_model(config: Config, trial: Trial, dataset: Dataset) -> None:
-    """Add the corrections that depend on the model."""
-    from distsgd.runner.preprocessing import order_of
-
-    applied = {*trial.corrections}
-    if trial.recomputes_draws and config.launcher.simulated:  # threads changed each other's random numbers
-        applied.add("recomputed_dropout")
-    if trial.class_names and (names := getattr(dataset, "class_names", None)):
-        order = order_of(trial.class_names, names)
-        if order != sorted(order) if order else not config.fine_tunes:
-            applied.add("class_order")
-    if new := [name for name in corrections.OF_MODEL if name in applied and name not in config.corrections]:
-        config["corrections"] = [*config.corrections, *new]
-
-
-def _new_corrections(config: Config, dataset: Dataset | None) -> list[str]:
-    applied = getattr(dataset, "corrections", ())
-    return [name for name in corrections.OF_DATA if name in applied and name not in config.corrections]
 
 
 def is_reusable(folder: Path, config: Config) -> bool:
@@ -201,45 +157,6 @@ def _settings(config: Config) -> dict[str, Any]:
     return dict(flat(content(config))) | ignored | {"data": config.data}
 
 
-def check_data(config: Config, dataset: Dataset) -> None:
-    """Fail if the data were edited since the run was configured, or if a correction changed how they are read."""
-    name = config.data or config.choices["dataset"]
-    if new := _new_corrections(config, dataset):
-        raise RunFailedError(
-            f"this run cannot continue: it is from a version of distsgd that read {name} differently "
-            f"({corrections.wrong(new)}); type the run-experiment command again for a corrected run"
-        )
-    _check_split(config, dataset)
-    if config.data_fingerprint in (None, UNKNOWN):
-        return
-    found = _of_data(config, dataset)
-    differs = found is None or found[1] != config.data_fingerprint
-    if differs and found == _of_data(config, load_dataset(config.dataset)):  # unseeded data differ at every load
-        problem = f"your data ({name}) have changed since this run was configured"
-        raise RunFailedError(
-            f"{problem}; restore them to resume, or type the run-experiment command again for a new run"
-        )
-
-
-def _check_split(config: Config, dataset: Dataset) -> None:
-    if config.split_fingerprint is None or (found := _of_split(config, dataset)) == config.split_fingerprint:
-        return
-    if found == _of_split(config, load_dataset(config.dataset)):  # unseeded data differ at every load
-        problem = f"your split {chosen(config, 'sampling')} has changed since this run was configured"
-        raise RunFailedError(f"{problem}; restore it to resume, or type the run-experiment command again for a new run")
-
-
-def load_checked(config: Config, rank: int = 0) -> Dataset:
-    """Load the data in a process of a run, which may have waited in a queue or a sweep. Rank 0 calls `check_data`."""
-    names.install()  # a user's code may import short names at any time
-    dataset = load_dataset(config.dataset, default_loaders(config))
-    if rank == 0 and hasattr(dataset, "fingerprint"):
-        check_data(config, dataset)
-    elif rank == 0 and config.launcher.on_slurm:  # this takes a second copy: drawing batches may change a user's class
-        check_data(config, load_dataset(config.dataset))
-    return dataset
-
-
 @contextlib.contextmanager
 def code_from(folder: Path) -> Iterator[None]:
     """Work in a folder and import the user's code from it, as `run-experiment` does when it is typed there.
@@ -255,7 +172,6 @@ def code_from(folder: Path) -> Iterator[None]:
         for name in [name for name in sys.modules.keys() - loaded if is_own(name) or name in names.ROOMS]:
             del sys.modules[name]
         sys.path[:] = path
-        _of_files.cache_clear()  # its paths may be relative
 
 
 def import_code(config: Config) -> None:
@@ -264,59 +180,3 @@ def import_code(config: Config) -> None:
     for group, node in config.items():
         for target in own.intersection(targets(node)):
             locate(target, group)
-
-
-def _of_data(config: Config, dataset: Dataset) -> tuple[str, str] | None:
-    """Return the name and fingerprint of the user's data. Files named in their classes' settings count too."""
-    from distsgd.runner.data.fingerprint import of_content
-
-    # A pretrained model's tokenizer must not become the name of the data.
-    settings = config.dataset | {"tokenizer": None} if config.fine_tunes else config.dataset
-    named = tuple(path for path in _paths(settings) if path.exists())
-    results_dir = Path(config.get("results_dir", "results")).absolute()
-    fingerprint_of = getattr(dataset, "fingerprint", None)  # a user's class may lack it
-    fingerprint = fingerprint_of() if fingerprint_of else _of_samples(dataset, _of_files(named, results_dir))
-    own = own_targets(config)
-    groups = [config[group] for group in GROUPS if group != "dataset" and own.intersection(targets(config.get(group)))]
-    if given := tuple(path for group in groups for path in _paths(group) if path.is_file()):
-        fingerprint = of_content(fingerprint, _of_files(given))
-    if fingerprint is None:
-        return None
-    pattern = "/".join(Path(str(config.dataset.get("root") or "")).parts[-2:])  # such as texts/*.txt
-    fallback = pattern or str(config.choices["dataset"])
-    return next((path.resolve().name for path in (*named, *given)), fallback), fingerprint[:6]
-
-
-def _paths(node: dict[str, Any]) -> list[Path]:
-    """Return the settings of a group that could be paths."""
-    lists = [value if isinstance(value, list) else [value] for _, value in flat(node)]
-    return [Path(value).expanduser() for each in lists for value in each if isinstance(value, str) and value]
-
-
-def _of_samples(dataset: Dataset, files: str | None) -> str:
-    """Fingerprint all labels, one training batch, one test batch, and the files that the settings name."""
-    from distsgd.runner.data.fingerprint import of_content, of_tensors
-    from distsgd.runner.data.sampling import GlobalBatches
-    from distsgd.runner.randomness import kept_generators, seed_generators
-
-    labels = dataset.train_labels
-    with kept_generators():
-        seed_generators(0, "a look at data")
-        batches = dataset.batches(GlobalBatches(labels, 0, 1, min(500, len(labels))), 0, 0)
-        seen = of_tensors(labels, *batches(0), *next(iter(dataset.test_batches(500))))
-        batches.close()
-    return of_content(seen, files)
-
-
-@lru_cache(maxsize=4)
-def _of_files(places: tuple[Path, ...], results_dir: Path | None = None) -> str | None:
-    """Fingerprint the names, sizes and some content of these files and folders. Skip the results folder."""
-    from distsgd.runner.data.fingerprint import MOST_BYTES, of_content, of_files
-
-    found = [(number, place, path) for number, place in enumerate(places) for path in [place, *place.rglob("[!.]*")]]
-    files = {
-        f"{number} {path.relative_to(place)}": path
-        for number, place, path in sorted(found)
-        if path.is_file() and "__pycache__" not in path.parts and results_dir not in path.absolute().parents
-    }
-    return of_content(*files, of_files([*files.values()], MOST_BYTES // len(files))) if files else None

@@ -17,6 +17,7 @@ from distsgd.runner.cluster import make
 from distsgd.runner.config import check_target, iterations, scaled_lr
 from distsgd.runner.configuration import (
     analytic,
+    data_fingerprint,
     fine_tuning,
     inherited,
     outputs,
@@ -289,5 +290,5 @@ def _check_model(config: Config, dataset: "Dataset", launcher: Rules, steps_per_
     if trial.has_own_loss:
         remedy = "for further terms, add them to the result of `self.loss_function(logits, labels, ...)`"
         notes[f"{name}: its own loss is NOT used, only the cross-entropy of its logits; {remedy}"] = None
-    provenance.record_model(config, trial, dataset)
+    data_fingerprint.record_model(config, trial, dataset)
     speedups.choose(config, model, dataset, iterations(config, steps_per_epoch))

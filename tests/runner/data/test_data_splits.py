@@ -16,7 +16,7 @@ from typer.testing import CliRunner
 
 from distsgd.algorithms.dpsgd import DPSGD
 from distsgd.runner import data, experiments, main
-from distsgd.runner.configuration import provenance
+from distsgd.runner.configuration import data_fingerprint
 from distsgd.runner.configuration.factories import make_sampler
 from distsgd.runner.data.files import notes
 from distsgd.runner.data.sampling import OwnShards
@@ -159,9 +159,9 @@ def test_an_edited_split_gives_a_new_run_and_fails_the_one_that_waits(tmp_path, 
         len({row["provenance"] for row in with_provenance({"split_fingerprint": x.split_fingerprint} for x in configs)})
         == 2
     )
-    provenance.load_checked(after)
+    data_fingerprint.load_checked(after)
     with pytest.raises(RunFailedError, match=r"your split .* has changed"):
-        provenance.load_checked(before)
+        data_fingerprint.load_checked(before)
 
 
 def test_the_seeds_of_a_random_split_share_a_search_and_a_row():

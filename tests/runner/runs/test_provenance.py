@@ -12,7 +12,7 @@ import torch
 from harness import configure
 from PIL import Image
 
-from distsgd.runner.configuration import code_fingerprint, provenance
+from distsgd.runner.configuration import code_fingerprint, data_fingerprint, provenance
 from distsgd.runner.configuration.code_fingerprint import OURS
 from distsgd.runner.data.dataset import InMemory
 from distsgd.runner.errors import RunFailedError
@@ -110,24 +110,24 @@ class Wrapped:
 
 def test_results_beside_data_are_no_data(tmp_path):
     (tmp_path / "a.pt").write_text("1")
-    before = provenance._of_files((tmp_path,), tmp_path / "results")
+    before = data_fingerprint._of_files((tmp_path,), tmp_path / "results")
     for name in ("results", "__pycache__"):
         (tmp_path / name).mkdir()
         (tmp_path / name / "new").write_text("2")
-    provenance._of_files.cache_clear()
-    assert provenance._of_files((tmp_path,), tmp_path / "results") == before
+    data_fingerprint._of_files.cache_clear()
+    assert data_fingerprint._of_files((tmp_path,), tmp_path / "results") == before
 
 
 def test_training_images_count_too():
     config = naming(dataset={"_target_": "mine.Wrapped"}, choices={"dataset": "mine"}, problem={"kind": "supervised"})
     first, other = Wrapped(1), Wrapped(1)
     other.batches = Wrapped(2).batches
-    assert provenance._of_data(config, first) != provenance._of_data(config, other)
+    assert data_fingerprint._of_data(config, first) != data_fingerprint._of_data(config, other)
 
 
 def test_data_that_do_not_say_what_they_are_are_looked_at():
     config = naming(dataset={"_target_": "mine.Wrapped"}, choices={"dataset": "mine"}, problem={"kind": "supervised"})
-    first, again, other = (provenance._of_data(config, Wrapped(seed)) for seed in (1, 1, 2))
+    first, again, other = (data_fingerprint._of_data(config, Wrapped(seed)) for seed in (1, 1, 2))
     assert first == again != other
     assert first[0] == "mine"
 
@@ -177,8 +177,8 @@ def test_each_file_that_settings_name_counts(tmp_path):
     for contents in (("1", "2"), ("3", "2"), ("1", "3")):
         for file, content in zip(files, contents, strict=True):
             file.write_text(content)
-        provenance._of_files.cache_clear()
-        told.add(provenance._of_files(tuple(files)))
+        data_fingerprint._of_files.cache_clear()
+        told.add(data_fingerprint._of_files(tuple(files)))
     assert len(told) == 3
 
 
@@ -196,7 +196,7 @@ def test_a_file_that_a_network_of_ones_own_is_given_counts(tmp_path):
     made = []
     for value in (1, 2, 1):
         start.write_text(str(value))
-        provenance._of_files.cache_clear()
+        data_fingerprint._of_files.cache_clear()
         made.append(configure(*typed, results_dir=tmp_path))
     assert made[0]["data"] == "start.txt"
     assert identity(made[0]) == identity(made[2]) != identity(made[1])
@@ -238,7 +238,7 @@ def test_a_correction_is_named_instead_of_blaming_the_user():
     dataset = Wrapped(1)
     dataset.corrections = ("token_width",)
     with pytest.raises(RunFailedError, match=r"version of distsgd that read a.bin differently \(token files"):
-        provenance.check_data(naming(data="a.bin", data_fingerprint="123456"), dataset)
+        data_fingerprint.check_data(naming(data="a.bin", data_fingerprint="123456"), dataset)
 
 
 def unseeded() -> InMemory:
@@ -248,7 +248,7 @@ def unseeded() -> InMemory:
 
 def test_data_that_differ_at_every_load_are_not_called_edited():
     config = configure(f"dataset._target_={__name__}.unseeded", "nodes=2")
-    assert not provenance.load_checked(config).fingerprint().startswith(config["data_fingerprint"])
+    assert not data_fingerprint.load_checked(config).fingerprint().startswith(config["data_fingerprint"])
 
 
 def test_a_correction_is_explained_although_it_changes_the_derived_epochs(tmp_path):
