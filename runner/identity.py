@@ -42,7 +42,7 @@ OUTSIDE = {
 OF_READER = ("marks", "format", "template")  # of a built-in dataset; data_fingerprint covers their effect
 BY_SHAPE = {target for target, value in declared("sized_by_layers").items() if value}  # only these use cost.network
 TIME_TO_COMPRESS = ("compress_on", "compress_bandwidth", "gpu_memory_bandwidth")  # of `cost`; need a compression
-PROVENANCE = ("corrections", "code", "data_fingerprint", "graph_fingerprint", "split_fingerprint")
+PROVENANCE = ("corrections", "code", "data_fingerprint", "graph_fingerprint", "split_fingerprint", "measured_with")
 """Most runs have none of these keys."""
 UNKNOWN = "unknown"  # stands for a fingerprint that an earlier version did not record, and is not hashed
 ALWAYS = {"nodes", "gpus_per_node", "epochs", "batch_size", "seed", "device", "backend"}

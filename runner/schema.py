@@ -141,6 +141,7 @@ class Launcher(Section):
     timeout_s: int
     rendezvous: str | None = None
     node_rank: int = 0
+    open: bool = False
     slower: float = 1  # filled in by `resolve`
     at_once: int | None = None
     threads: int | None = None
@@ -234,6 +235,7 @@ class Settings(_Attributes, dict[str, Any]):
     choices: dict[str, str | None]  # group -> option
     typed: Sequence[str] = ()  # the keys on the command line
     corrections: Sequence[str] = ()
+    measured_with: Sequence[str] = ()  # such as NCCL_IB_DISABLE=1, once resolved
     code: str | None = None  # the hash of the user's own code, once resolved
 
     def __or__(self, changes: Mapping[str, Any]) -> Self:  # type: ignore[override]

@@ -5,4 +5,5 @@ timeout_s: 1800            # longest wait for another worker's message before th
 rendezvous: null           # where the machines meet: HOST:PORT or tcp://HOST:PORT of the one with node_rank 0, or
                            # s3://BUCKET/NAME; null: all nodes run on this machine
 node_rank: 0               # this machine's number, from 0 to nodes - 1
+open: false                # true: several machines need no DISTSGD_SECRET, and whoever reaches them can join
 variables: {}              # environment variables of the workers: {NCCL_IB_DISABLE: 1}; the same as hydra.job.env_set

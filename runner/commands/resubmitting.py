@@ -11,7 +11,7 @@ from rich.console import Console
 
 from distsgd.runner import data
 from distsgd.runner.commands.options import say
-from distsgd.runner.configuration import data_fingerprint, provenance
+from distsgd.runner.configuration import data_fingerprint, measured_with, provenance
 from distsgd.runner.errors import ConfigError, RunFailedError
 from distsgd.runner.launchers import jobs, local
 from distsgd.runner.launchers.launch import run_all
@@ -54,6 +54,7 @@ def _unchanged(cells: Sequence[Cell]) -> Iterator[Cell]:
     for config, overrides in cells:
         try:
             provenance.check(config)
+            measured_with.check_shell(config, RunFolder(run_folder(config)))
             provenance.import_code(config)
             if not (config.timing_only or config.is_analytic):
                 data_fingerprint.check_data(config, prepare(json.dumps(config.dataset)))

@@ -9,6 +9,7 @@ import re
 from pathlib import Path
 from typing import Any
 
+from distsgd.core.conf import secrets
 from distsgd.errors import ConfigError, as_typed
 from distsgd.runner.config import has, select
 from distsgd.runner.data.files import note
@@ -26,7 +27,6 @@ UNUSED = {
 }
 """Hydra's keys that have no effect here, and what to use instead."""
 NEUTRAL = (".", "null", "false")  # these values ask for what happens anyway
-SECRET = re.compile(r"(^|_)(SECRET|TOKEN|PASSWORD|PASSWD|JWT|(API|ACCESS|AUTH|JOB|PRIVATE)_?KEY)$", re.IGNORECASE)
 COSMETIC = re.compile(r"hydra[./](\w+_logging|verbose|(hydra_)?help|job\.name|job\.config)\b")
 
 
@@ -84,8 +84,8 @@ def _has_value(name: str, value: object, path: Path) -> bool:
         problem = "needs a job of Hydra, and there is none"
     elif unset := [other for other, default in copied if not default and other not in os.environ]:
         problem = f"needs {unset[0]}, which is not set"
-    elif secrets := [other for other, _ in copied if SECRET.search(other) and other != name]:
-        problem = f"would write {secrets[0]} to the run's files"
+    elif kept_out := [other for other, _ in copied if secrets.is_kept_out(other) and other != name]:
+        problem = f"would write {kept_out[0]} to the run's files"
     else:
         return True
     note(f"warning: {ENV_SET}.{name}: has no effect in {path}, because it {problem}; export {name} in your shell")

@@ -1,44 +1,78 @@
-"""Keeps DISTSGD_SECRET out of a run's files, and says when connections between machines are not protected."""
+"""Keeps secrets out of a run's files, and strangers out of a run on several machines."""
 
 import os
 import re
+from collections.abc import Iterator
+from typing import Any
 
+from omegaconf import DictConfig, OmegaConf
+
+from distsgd.core.conf import secrets
 from distsgd.core.network import tls
-from distsgd.runner.data.files import notes
+from distsgd.runner.data.files import note
 from distsgd.runner.errors import require
-from distsgd.runner.identity import chosen, flat
+from distsgd.runner.identity import GROUPS, chosen, flat
 from distsgd.runner.runs.meeting import SETTING, is_bare
 from distsgd.runner.schema import Config
 
-ASSIGNED = re.compile(rf"{tls.VARIABLE}=(?!\"?[$`])")  # to a value, and not to a command's output or another variable
-SHORTEST = 12  # a shorter secret may be part of a setting by chance
+ASSIGNED = re.compile(r"\b(\w+)=[\"']?(?![$`\"'])(\S+)")  # to a value, and not to a command's output or a variable
+OPEN = "launcher.open=true"
+
+
+def keep_references(merged: DictConfig) -> None:
+    """Escape each ${oc.env:NAME} that would give a secret, so that it outlasts the interpolation."""
+    for key, text in _texts(OmegaConf.to_container(merged)):
+        if secrets.has_reference(key, text):
+            OmegaConf.update(merged, key, _escaped(key, text))
+
+
+def _texts(node: Any, key: str = "") -> Iterator[tuple[str, str]]:
+    if isinstance(node, str) and "${" in node:
+        yield key, node
+    elif isinstance(node, dict | list):
+        for name, each in node.items() if isinstance(node, dict) else enumerate(node):
+            yield from _texts(each, f"{key}.{name}".lstrip("."))
+
+
+def _escaped(key: str, text: str) -> str:
+    def escape(found: re.Match[str]) -> str:
+        is_escaped = text[: found.start()].endswith("\\")
+        return f"\\${{oc.env:{found[1]}}}" if secrets.is_kept_out(found[1], key) and not is_escaped else found[0]
+
+    return secrets.REFERENCE.sub(escape, text)
 
 
 def refuse_stored_secret(config: Config) -> None:
-    """Settings go into config.yaml, sbatch scripts and trackers."""
-    secret = os.environ.get(tls.VARIABLE, "").strip()
-    problem = f"holds {tls.VARIABLE}, which would be written to the run's files"
-    remedy = f"export it in your shell, which SLURM jobs inherit, or write {tls.VARIABLE}=$(cat FILE)"
+    """Settings go into config.yaml, tables, archives, sbatch scripts and trackers."""
     for key, value in flat(config):
-        is_exposed = ASSIGNED.search(str(value)) or (len(secret) >= SHORTEST and secret in str(value))
-        require(not is_exposed, key, ..., problem, remedy)
+        group = key.partition(".")[0]
+        if group in GROUPS and "_target_" in config[group]:  # `build` fills in the references
+            remedy = f"export it as a variable, and type '{key}=${{oc.env:NAME}}' with the single quotes"
+            is_exposed = secrets.is_exposed(key, value)
+        else:
+            remedy = "export it in your shell, which workers and SLURM jobs inherit, or write NAME=$(cat FILE)"
+            assigned = ASSIGNED.findall(str(value)) if group == "launcher" else []
+            is_exposed = secrets.is_exposed(key, value) or secrets.has_reference(key, value)
+            is_exposed |= any(name == tls.VARIABLE or secrets.is_exposed(name, text) for name, text in assigned)
+        require(not is_exposed, key, ..., "holds a secret, which would be written to the run's files", remedy)
 
 
 def check_connections(config: Config) -> None:
     if config.launcher.on_slurm and tls.has_secret() and not config.is_elastic:
-        notes[f"{tls.VARIABLE} does not protect gloo and NCCL; SLURM jobs use it with failures.collective=continue"] = (
-            None
-        )
+        note(f"{tls.VARIABLE} does not protect gloo and NCCL; SLURM jobs use it with failures.collective=continue")
     if not (place := config.launcher.rendezvous):
         return
-    exposed = f"{SETTING}={place} is not protected: anybody who reaches these machines can read and change the training"
+    exposed = "anybody who reaches these machines could read and change the training"
     if config.asynchronous:
-        problem = (
-            f"{chosen(config, 'algorithm')} is asynchronous, so it needs gloo, which has no TLS and takes any port"
-        )
-        require(is_bare(config), SETTING, place, problem, "use a synchronous method, or HOST:PORT inside a VPN")
-        notes[f"{exposed}. {problem}. Use a network that you trust, or a VPN"] = None
-    elif not tls.has_secret():
-        notes[f"{exposed}. Set {tls.VARIABLE}: {tls.NEW_SECRET}"] = None
-    elif config.backend == "nccl" and not config.is_elastic:
-        notes[f"{tls.VARIABLE} is set, so messages between workers go through the host with TLS, not over NCCL"] = None
+        problem = f"{chosen(config, 'algorithm')} is asynchronous, so it needs gloo, which takes no secret and any port"
+        require(is_bare(config), SETTING, place, problem, f"use a synchronous method, or HOST:PORT with {OPEN}")
+        remedy = f"use a synchronous method, or add {OPEN} inside a VPN or a network that you trust"
+        require(config.launcher.open, SETTING, place, f"{problem}, so {exposed}", remedy)
+    elif not config.launcher.open:
+        secret = os.environ.get(tls.VARIABLE, "").strip()
+        lack = f"has fewer than {tls.SHORT_SECRET} characters" if secret else "is not set"
+        problem = f"needs a secret, or {exposed}, but {tls.VARIABLE} {lack}"
+        remedy = f"{tls.NEW_SECRET}. In a network that you trust, you may add {OPEN} instead"
+        require(len(secret) >= tls.SHORT_SECRET, SETTING, place, problem, remedy)
+    if tls.has_secret() and config.backend == "nccl" and not config.is_elastic:
+        note(f"{tls.VARIABLE} is set, so messages between workers go through the host with TLS, not over NCCL")

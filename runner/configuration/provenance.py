@@ -119,6 +119,9 @@ def succeeds(folder: Path, config: Config) -> str:
             unrelated = corrections.OF_DATA if earlier.data not in (None, config.data) else ()
             if new := [name for name in config.corrections if name not in (*earlier.corrections, *unrelated)]:
                 return f"made again, because {corrections.wrong(new)}; the earlier run is kept in {path}"
+            if [*earlier.measured_with] != [*config.measured_with]:
+                now, then = (", ".join(each.measured_with) or "the defaults" for each in (config, earlier))
+                return f"measured with {now}, unlike {path} ({then}), which is kept"
             if earlier.data == config.data:
                 return f"your {_what_has_changed(earlier, config)} changed since {path}, which is kept"
     return ""

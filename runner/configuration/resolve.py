@@ -7,7 +7,6 @@ import copy
 import json
 import pickle
 from functools import lru_cache
-from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 from distsgd.core.conf import names
@@ -20,6 +19,7 @@ from distsgd.runner.configuration import (
     data_fingerprint,
     fine_tuning,
     inherited,
+    measured_with,
     outputs,
     protection,
     provenance,
@@ -49,8 +49,8 @@ def resolve(composed: Composed) -> Config:
     colon_targets = composed.pop("colon_targets", [])
     config = _promoted(composed)
     launcher = rules_of(config)
-    protection.refuse_stored_secret(config)
     run_variables.resolve(config)
+    protection.refuse_stored_secret(config)
     tuning.resolve_settings(config)
     run_length.choose_unit(config, config.typed)
     inherited.drop_unused_settings(config)
@@ -87,7 +87,7 @@ def resolve(composed: Composed) -> Config:
     if config.is_elastic:
         _check_elastic(config)
     earlier = _run_with_colons(config, colon_targets, dataset)
-    _record_provenance(config, dataset)
+    measured_with.record(config, lambda: _record_provenance(config, dataset))
     if earlier and not exists(run_folder(config)):
         if config.code:
             earlier.setdefault("code", UNKNOWN)
@@ -123,18 +123,8 @@ class Resolver:
 
     def __init__(self) -> None:
         self._known: dict[str, bytes] = {}
-        self._variables: dict[Path, dict[str, str]] = {}
 
     def __call__(self, config: Composed) -> Config:
-        resolved = self._resolve(config)
-        if any(key.startswith("launcher") for key in resolved.typed):
-            own = run_variables.in_settings(resolved)
-            changes = run_variables.differences(self._variables.setdefault(run_folder(resolved), own), own)
-            problem = f"cannot be swept, because all values give the same run ({changes})"
-            require(not changes, "launcher.variables", ..., problem, "type a command with its own results_dir for each")
-        return resolved
-
-    def _resolve(self, config: Composed) -> Config:
         if "colon_targets" in config:  # only some of the seeds may have a run from an earlier version
             return resolve(config)
         without_seed = json.dumps({**config, "seed": None})

@@ -4,8 +4,9 @@ import os
 import re
 from collections.abc import Mapping
 
+from distsgd.core.conf import secrets
 from distsgd.errors import ConfigError, require
-from distsgd.runner.configuration.hydra_keys import ENV_SET, SECRET, VARIABLES
+from distsgd.runner.configuration.hydra_keys import ENV_SET, VARIABLES
 from distsgd.runner.data.files import note
 from distsgd.runner.schema import Config
 
@@ -33,7 +34,7 @@ def _is_usable(config: Config, name: str, value: object) -> bool:
     except ConfigError as error:
         if {VARIABLES, error.key} & {*config.typed}:
             raise
-        if SECRET.search(name) and os.environ.get(name) == str(value):
+        if secrets.is_kept_out(name) and str(value) in (os.environ[name], f"${{oc.env:{name}}}"):
             note(f"{name}: looks like a secret, so it is not stored; the workers inherit it from your shell")
         else:
             note(f"warning: {error}. The run does not set it")
@@ -47,7 +48,7 @@ def _check(config: Config, name: str, value: object) -> None:
     require(name.isidentifier() and name.isascii(), key, ..., "must be a name of letters, digits and underscores")
     problem = "looks like a secret, and would be written to the run's files"
     require(
-        not SECRET.search(name) or str(value) in ("0", "1"),
+        not secrets.is_name(name) or str(value) in ("0", "1"),
         key,
         ...,
         problem,
@@ -107,6 +108,5 @@ def _own(config: Config) -> dict[str, str]:
 
 
 def _recorded(variables: Mapping[str, str]) -> dict[str, str]:
-    return {
-        name: variables[name] for name in sorted(variables) if name.startswith(RECORDED) and not SECRET.search(name)
-    }
+    names = [name for name in sorted(variables) if name.startswith(RECORDED) and not secrets.is_name(name)]
+    return {name: secrets.removed(variables[name]) for name in names}

@@ -23,7 +23,7 @@ from distsgd import models
 from distsgd.core.graphs.naming import is_path, short_name
 from distsgd.runner import yaml_numbers
 from distsgd.runner.config import checked, has, plain, select
-from distsgd.runner.configuration import fitting, hydra_errors, own_code
+from distsgd.runner.configuration import fitting, hydra_errors, own_code, protection
 from distsgd.runner.configuration.option_files import OwnFolders
 from distsgd.runner.configuration.typed import refusal
 from distsgd.runner.schema import Composed, ComposedCell, Node
@@ -224,6 +224,7 @@ def _of_namesakes(words: Sequence[str]) -> dict[str, str]:
 def to_composed(merged: DictConfig, choices: dict[str, str | None], overrides: list[str]) -> Composed:
     """Convert Hydra's result to plain containers, with numbers and `_target_`s in their standard form."""
     yaml_numbers.put_back(merged, overrides)
+    protection.keep_references(merged)
     yaml_numbers.without_quotes(merged)
     hydra_errors.check_keys(merged)
     return plain(merged, choices)

@@ -57,7 +57,13 @@ def test_two_machines_meet(addresses: str, first: str, hosts: tuple[str, str], t
         (tmp_path / f"hosts-{host}").write_text(f"{lines}\n")
     script = [TWO_MACHINES, addresses, TYPED.format(host="a", rank=0), TYPED.format(host="b", rank=1), JOIN]
     run = (*SMALL, "nodes=2")
-    typed = [str(BIN / "run-experiment"), *run, "launcher=local", f"launcher.rendezvous={first}:29555"]
+    typed = [
+        str(BIN / "run-experiment"),
+        *run,
+        "launcher=local",
+        "launcher.open=true",
+        f"launcher.rendezvous={first}:29555",
+    ]
     done = subprocess.run(
         [*PRIVATE, "sh", "-c", "\n".join(script), "-", *typed], cwd=tmp_path, env=environment(), timeout=PATIENCE_S
     )

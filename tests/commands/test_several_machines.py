@@ -15,7 +15,7 @@ from distsgd.runner.launchers.rendezvous import store_kept
 
 pytestmark = pytest.mark.multiproc
 
-RUN = (*SMALL, "algorithm=sgp", "nodes=2", "gpus_per_node=2", "launcher=local")
+RUN = (*SMALL, "algorithm=sgp", "nodes=2", "gpus_per_node=2", "launcher=local", "launcher.open=true")
 
 
 def on_node(rank: int, rendezvous: str) -> tuple[str, str]:

@@ -32,7 +32,7 @@ NO_MATTER = {
     *("results_dir", "rerun", "dry_run", "checkpoint_every", "record_every", "warmup_iterations", "tensorboard"),
     *("dataset.root", "dataset.download", "dataset.loader_processes"),
     *("launcher.timeout_s", "launcher.rendezvous", "launcher.node_rank", "launcher.threads", "launcher.at_once"),
-    *("recording.tracker", "offload", "save_model", "checkpoint_every_s"),
+    *("launcher.open", "recording.tracker", "offload", "save_model", "checkpoint_every_s"),
     *("tuning.wait", "tuning.start", "tuning.factor", "tuning.most_rates", "tuning.refine"),
     "cluster.compute.trace",  # its content is hashed instead
     *("typed", "servers", "asynchronous", "evaluated_model"),  # the typed keys, and derived values
@@ -116,7 +116,7 @@ def test_where_the_data_is_makes_no_other_run(base, key):
         ("batch_size=32", "optimizer.lr=0.025", "seed=0", "algorithm.overlap=0", "evaluation.every=1"),
         ("topology=one_peer_exponential",),  # the method's own default
         ("launcher=local",),
-        ("launcher.timeout_s=60", "rerun=true", "record_every=7", "warmup_iterations=0"),
+        ("launcher.timeout_s=60", "rerun=true", "record_every=7", "warmup_iterations=10"),
         ("device=cpu", "backend=gloo"),
     ],
     ids=" ".join,

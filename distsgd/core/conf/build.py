@@ -14,7 +14,7 @@ from functools import lru_cache
 from pkgutil import resolve_name
 from typing import Any
 
-from distsgd.core.conf import names
+from distsgd.core.conf import names, secrets
 from distsgd.errors import ConfigError, require
 
 Node = dict[str, Any]
@@ -98,6 +98,8 @@ def build(node: Mapping[str, Any], key: str, *args: Any, **given: Any) -> Any:
     for name, value in options.items():
         if isinstance(value, dict) and "_target_" in value:
             options[name] = build(value, f"{key}.{name}")
+        else:
+            options[name] = secrets.filled_in(f"{key}.{name}", value)
     try:
         return target(*args, **options, **given)
     except ConfigError:
@@ -113,7 +115,7 @@ def as_config_error(error: Exception, key: str = "") -> ConfigError:
     named = re.fullmatch(r"([\w.]+)(?:=(.*?))?: (.+)", str(error), re.DOTALL)
     if named and (named[2] is not None or not key or named[1].startswith(f"{key}.")):
         return ConfigError(named[1], ... if named[2] is None else named[2], named[3])
-    return ConfigError(key, ..., str(error) or type(error).__name__)
+    return ConfigError(key, ..., secrets.removed(str(error)) or type(error).__name__)
 
 
 @lru_cache(maxsize=1024)

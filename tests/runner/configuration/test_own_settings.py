@@ -11,12 +11,11 @@ from refusals import refused
 from distsgd.algorithms.allreduce import AllReduce
 from distsgd.core.conf.options import read_option
 from distsgd.runner import main
-from distsgd.runner.configuration import run_variables
 from distsgd.runner.configuration.slurm_settings import parameters
 from distsgd.runner.configuration.typed import settings
 from distsgd.runner.data.files import notes
 from distsgd.runner.identity import identity
-from distsgd.runner.launchers.planned_runs import beginning, finished_before, open_folder
+from distsgd.runner.launchers.planned_runs import beginning, open_folder
 from distsgd.runner.launchers.slurm_environment import fresh
 from distsgd.runner.runs.folder import RunFolder, run_folder
 
@@ -43,13 +42,12 @@ def finish(config, words):
     return folder
 
 
-def test_variables_from_all_places_reach_the_job_and_keep_the_identity(write):
+def test_variables_from_all_places_reach_the_job(write):
     write("launcher/site", 'defaults: [slurm]\nhydra: {job: {env_set: {A: "it\'s $(x)", B: site}}}')
     write("experiment/mine", PRESET + "hydra: {job: {env_set: {B: '${nodes}'}}}")
     config = configure(*settings([*SLURM, "launcher=site", "experiment=mine", "+hydra.job.env_set.C=1"]))
     script = "\n".join([*parameters(config)["setup"], "printenv A B C"])
     assert subprocess.check_output(["sh", "-c", script], text=True).splitlines() == ["it's $(x)", "2", "1"]
-    assert identity(config) == identity(configure(*SLURM))
 
 
 IGNORED = {
@@ -108,24 +106,6 @@ def test_harmless_keys_of_hydra_still_run(write):
     write("experiment/mine", PRESET + "hydra: {run: {dir: .}, output_subdir: null, job: {name: a, chdir: false}}")
     configure("experiment=mine")
     assert [note.partition(":")[0] for note in notes] == ["hydra.job.name"]
-
-
-def test_a_sweep_over_a_variable_is_refused():
-    with refused("launcher.variables", mentions="results_dir"):
-        main.plan(main.parse(["-m", *SLURM, "launcher.variables.NCCL_IB_DISABLE=0,1"]))
-
-
-def test_other_variables_are_named_when_a_run_is_skipped_or_resumed(tmp_path, monkeypatch):
-    config = configure(*SLURM, results_dir=tmp_path)
-    folder = finish(config, SLURM)
-    monkeypatch.setenv("NCCL_PLUGIN_TOKEN", "hidden")
-    assert "hidden" not in run_variables.seen(config).values()
-    assert "variables" not in finished_before(folder, config)
-    assert "NCCL_NET was unset" in finished_before(folder, configure(*SLURM, "launcher.setup=['export NCCL_NET=IB']"))
-    monkeypatch.setenv("NCCL_ALGO", "Tree")
-    assert "NCCL_ALGO" in finished_before(folder, config)
-    RunFolder(folder).environment_file.rename(folder / "environment-1.json")
-    assert "NCCL_ALGO" in beginning(folder, config, {"step": 1})
 
 
 def test_the_advice_for_smaller_nodes_keeps_the_papers_batch(write):

@@ -53,7 +53,7 @@ def test_sizes():
     assert (by_node.ranks, by_node.workers, by_node.global_batch_size, local_ranks(by_node)) == (6, 2, 30, 6)
     by_gpu = configure("nodes=2", "gpus_per_node=3", "batch_size=5", "algorithm.worker=gpu")
     assert (by_gpu.ranks, by_gpu.workers, by_gpu.global_batch_size) == (6, 6, 30)
-    elsewhere = ("launcher=local", "launcher.rendezvous=10.0.0.1:29500", "launcher.node_rank=1")
+    elsewhere = ("launcher=local", "launcher.rendezvous=10.0.0.1:29500", "launcher.node_rank=1", "launcher.open=true")
     assert local_ranks(configure("nodes=2", "gpus_per_node=3", *elsewhere)) == 3
 
 

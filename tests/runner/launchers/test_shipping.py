@@ -64,7 +64,7 @@ def test_other_code_and_data_are_named_but_paths_are_not():
 @pytest.mark.parametrize("line", ["export DISTSGD_SECRET=short", "export KEY=${oc.env:DISTSGD_SECRET}"])
 def test_a_setting_that_holds_the_secret_is_refused(line, monkeypatch):
     monkeypatch.setenv("DISTSGD_SECRET", SECRET)
-    with pytest.raises(ConfigError, match=r"^launcher.setup: holds DISTSGD_SECRET") as raised:
+    with pytest.raises(ConfigError, match=r"^launcher.setup: holds a secret") as raised:
         configure("launcher=slurm", f"launcher.setup=['{line}']")
     assert SECRET not in str(raised.value)
 
@@ -75,5 +75,5 @@ def test_tcp_is_never_unprotected(monkeypatch):
     with pytest.raises(ConfigError, match="needs the environment variable DISTSGD_SECRET"):
         configure(*typed)
     monkeypatch.setenv("DISTSGD_SECRET", SECRET)
-    with pytest.raises(ConfigError, match="gloo, which has no TLS"):
+    with pytest.raises(ConfigError, match="gloo, which takes no secret"):
         configure(*typed, "algorithm=adpsgd")

@@ -1,0 +1,85 @@
+"""Tells secrets from settings. A configuration holds only the reference ${oc.env:NAME}, which `build` replaces."""
+
+import os
+import re
+from typing import Any
+
+from distsgd.errors import require
+
+NAME = re.compile(
+    r"(^|[_.])(secret|token|password|passwd|passphrase|jwt|auth|credentials?|(api|access|auth|job|private|secret)_?key)$",
+    re.IGNORECASE,
+)
+"""The name of a variable or a setting that holds a secret."""
+OF_TEXT = re.compile(r"(^|[_.])([bc]os|eos|eot|end|start|stop|pad|unk|mask|sep|cls|special)_token$", re.IGNORECASE)
+REFERENCE = re.compile(r"\$\{oc\.env:\s*(\w+)\s*(?:,[^{}]*)?\}")
+SHORTEST = 12  # a shorter value may be part of a setting by chance
+_SELF_EVIDENT = re.compile(
+    r"(?<=://)[^/@\s:'\"]*:[^/@\s'\"${]+(?=@)"  # a URL's user and password
+    r"|(?:(?<=[?&]token=)|(?<=[?&]access_token=)|(?<=[?&]sig=)|(?<=Signature=))[\w%.+/=-]{12,}"
+    r"|\b(?:hf|ghp|gho|github_pat|wandb_v1)_(?=\w*[A-Z])[A-Za-z0-9]{20,}\w*"
+)
+_ASSIGNED = re.compile(r"""(\w+)["'\]]*\s*(?::\s*str\s*)?[=:]\s*["']([^\s"'{$]{12,})["']""")
+
+
+def is_name(name: str) -> bool:
+    """Return whether a variable or a dotted key is named like a secret. A tokenizer's `eos_token` is not."""
+    return bool(NAME.search(name)) and not OF_TEXT.search(name)
+
+
+def is_kept_out(variable: str, key: str = "") -> bool:
+    """Return whether a variable holds a secret, so that the setting `key` may have only a reference to it."""
+    value = os.environ.get(variable, "")
+    is_key = variable.upper().endswith(("_KEY", "_PAT", "_PASS")) and re.fullmatch(r"(?=.*\d).{16,}", value)
+    is_named = (is_name(variable) or is_name(key)) and not _is_harmless(value)
+    return bool(is_key or is_named or _SELF_EVIDENT.search(value))
+
+
+def _is_harmless(value: str) -> bool:
+    """Return whether a value is a small number, a switch, or a path, which only says where a secret is."""
+    return bool(re.fullmatch(r"\d{0,6}|true|false", value.lower())) or os.path.exists(value)  # noqa: PTH110  never raises
+
+
+def is_exposed(key: str, value: object) -> bool:
+    """Return whether a setting holds a secret itself."""
+    if isinstance(value, list):
+        return any(is_exposed(key, each) for each in value)
+    if isinstance(value, dict):
+        return any(is_exposed(f"{key}.{name}", each) for name, each in value.items())
+    if not isinstance(value, str) or not (text := REFERENCE.sub("", value)):
+        return False
+    is_long = len(text) >= SHORTEST or "passw" in key.rpartition(".")[2].lower()
+    is_named = text == value and is_long and is_name(key) and not _is_harmless(text)
+    return is_named or removed(text) != text
+
+
+def has_reference(key: str, value: object) -> bool:
+    """Return whether a setting refers to a secret."""
+    return any(is_kept_out(name, key) for name in REFERENCE.findall(str(value)))
+
+
+def removed(text: str) -> str:
+    """Return a message or a program without the secrets that can be recognised in it."""
+    for name, value in os.environ.items():
+        if len(value := value.strip()) >= SHORTEST and value in text and is_kept_out(name):
+            text = text.replace(value, f"${{oc.env:{name}}}")
+    text = _SELF_EVIDENT.sub("REMOVED", text)
+    return _ASSIGNED.sub(lambda found: found[0].replace(found[2], "REMOVED") if is_name(found[1]) else found[0], text)
+
+
+def filled_in(key: str, value: Any) -> Any:
+    """Return a setting's value with the secrets in place of their references."""
+    if not isinstance(value, str | list | dict) or "${" not in str(value):
+        return value
+    if isinstance(value, dict):
+        return {name: filled_in(f"{key}.{name}", each) for name, each in value.items()}
+    if isinstance(value, list):
+        return [filled_in(key, each) for each in value]
+
+    def secret(reference: re.Match[str]) -> str:
+        name = reference[1]
+        is_missing = name not in os.environ and (is_name(key) or is_name(name) or name.endswith("_KEY"))
+        require(not is_missing, key, value, f"needs the environment variable {name}", "export it in your shell")
+        return os.environ[name] if is_kept_out(name, key) else reference[0]
+
+    return REFERENCE.sub(secret, value)
