@@ -4,8 +4,6 @@
 Nothing here quantizes, because another CPU's rounding could then change a result by a whole level.
 """
 
-import dataclasses
-import json
 import multiprocessing
 import os
 import sys
@@ -14,7 +12,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from releases import FIFTH, FIRST, FOURTH, SECOND, SIXTH, THIRD
+import searches
+from releases import FIFTH, FIRST, FOURTH, SECOND, SEVENTH, SIXTH, THIRD
 from typed import PRESET, said
 
 STEPS, SAVED_STEP = 12, 7  # that step lies between two means
@@ -34,6 +33,13 @@ RUNS = {
         "diloco": (*DILOCO, "compression=top_k"),
         "dpsgd": (*SMALL, "algorithm=dpsgd", "topology=ring"),
         "sgp": (*SMALL, "algorithm=sgp", "topology=star"),
+    },
+    SEVENTH: {
+        "diloco": (*DILOCO, "compression=top_k"),
+        "own": (*SMALL, "algorithm=my_parts:Averaging"),
+        "batch_norm": (*LOCAL, "model=my_parts:normalized", "batch_size=64", "epochs=1", "algorithm=dpsgd"),
+        "variables": (*SMALL, "algorithm=allreduce", "launcher.variables.NCCL_IB_DISABLE=1"),
+        "dirichlet": (*SMALL, "algorithm=d2", "topology=chain", "sampling=dirichlet"),
     },
 }
 
@@ -84,7 +90,7 @@ def loops(rank: int, commit: str, server: str | None) -> None:
     loop.train(SAVED_STEP)
     weights = {"saved": loop.weights()}
     torch.save([loop.optimizer.state_dict(), loop.scheduler.state_dict()], f"state-{rank}.pt")
-    if commit in (FOURTH, FIFTH, SIXTH):
+    if commit in (FOURTH, FIFTH, SIXTH, SEVENTH):
         loop.optimizer.save("saved", loop.scheduler)
         loop.optimizer.save(os.environ["BUCKET"], loop.scheduler)
         with loop.optimizer.averaged():
@@ -109,40 +115,22 @@ def run_loops(commit: str, server: str | None = None) -> None:
     assert not any(process.exitcode for process in processes)
 
 
-def positional_fields(kind: type) -> list[str]:
-    """Return the fields that come before those of a subclass."""
-    return [each.name for each in dataclasses.fields(kind) if each.init and not each.kw_only]
-
-
-def all_fields(tree: Path, commit: str) -> dict[str, list[str]]:
-    """Return the positional fields of a release's public dataclasses, by today's names of its modules."""
-    found = {}
-    for folder in ("algorithms", "models", "runner", "distsgd/api", "distsgd/core", "distsgd/own_loop"):
-        for path in sorted((tree / folder).rglob("[a-z]*.py")):
-            short = ".".join(path.relative_to(tree).with_suffix("").parts).removeprefix("distsgd.")
-            module = import_module(short if commit == FIRST else f"distsgd.{short}")
-            for name, each in vars(module).items():
-                is_public = isinstance(each, type) and each.__module__ == module.__name__ and name[0] != "_"
-                if is_public and dataclasses.is_dataclass(each):
-                    found[f"distsgd.{short}.{name}"] = positional_fields(each)
-    return found
-
-
 def main(commit: str) -> None:
     tree = Path(os.environ["PYTHONPATH"].split(":")[0])
     command = import_module("runner.main" if commit == FIRST else "distsgd.runner.main")
     assert Path(str(command.__file__)).is_relative_to(tree)
     for name, line in RUNS[commit].items():
         said(command.main, *line, f"results_dir={name}")
+    if commit == SEVENTH:
+        searches.record()
     if commit == THIRD:
         run_loops(commit)
-    if commit in (FOURTH, FIFTH, SIXTH):
+    if commit in (FOURTH, FIFTH, SIXTH, SEVENTH):
         from distsgd.core.meeting.server import Server
         from distsgd.core.network.sockets import Address
 
         with closing(Server(Address("127.0.0.1", 0), Path("served").absolute())) as server:
             run_loops(commit, f"tcp://127.0.0.1:{server.port}")
-    Path("fields.json").write_text(json.dumps(all_fields(tree, commit)))
 
 
 if __name__ == "__main__":

@@ -24,12 +24,13 @@ from pathlib import Path
 import stopped_joins
 import stopped_starts
 import torch
-from releases import ARCHIVES, FIFTH, FOURTH, SIXTH, unpack
+from releases import ARCHIVES, FIFTH, FOURTH, SEVENTH, SIXTH, unpack
 
 from distsgd.core.meeting.bucket import Bucket
 
 HERE = Path(__file__).absolute().parent
-LEFT_OUT = {"__pycache__", "team", "store"}  # the last two hold the workers' addresses
+# `private` holds copies below this machine's absolute paths. `team` and `store` hold the workers' addresses.
+LEFT_OUT = {"__pycache__", "figures", "private", "team", "store"}
 NEUTRAL = {"host": "host", "machine": "host", "working_folder": ".", "platform": "Linux"}
 
 
@@ -75,6 +76,7 @@ def anonymous(path: Path, scratch: Path) -> bytes:
     if path.name in ("environment.json", "attempts.json") or path.match("machines/*.json"):
         record = json.loads(content)
         content = json.dumps(record | {key: NEUTRAL[key] for key in NEUTRAL if key in record}, indent=2).encode()
+        content = content.replace(os.fsencode(scratch), b"")  # from the command
     if path.suffix == ".json" and "started" in path.parts:  # these name the script's path and all machines
         content = content.replace(os.fsencode(scratch), b"")
         content = re.sub(rb'"machine": "[^"]*"', b'"machine": "host"', content)
@@ -93,10 +95,10 @@ def is_kept(name: Path) -> bool:
 
 def make(commit: str, scratch: Path) -> None:
     folder = shutil.copytree(HERE / "users", scratch / "user")
-    (run_with_a_bucket if commit in (FOURTH, FIFTH, SIXTH) else run)(commit, scratch / "release", folder)
+    (run_with_a_bucket if commit in (FOURTH, FIFTH, SIXTH, SEVENTH) else run)(commit, scratch / "release", folder)
     for name in stopped_joins.TRAININGS if commit == FIFTH else ():
         stopped_joins.record(name, scratch / "release", folder / "joined" / name)
-    for name in stopped_starts.TRAININGS if commit == SIXTH else ():
+    for name in stopped_starts.TRAININGS if commit in (SIXTH, SEVENTH) else ():
         stopped_starts.record(name, scratch / "release", folder / "started" / name)
     store(commit, folder, scratch)
 

@@ -6,16 +6,17 @@ import subprocess
 import tarfile
 from pathlib import Path
 
-import continued
 import pytest
 
-RELEASES = "1f304987", "512cb8e8", "e11851f4", "57859a6d", "885c5dc4", "f0c11475"
-FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH = RELEASES
+RELEASES = "1f304987", "512cb8e8", "e11851f4", "57859a6d", "885c5dc4", "f0c11475", "9d4f8c29"
+FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH = RELEASES
 ARCHIVES = Path(__file__).parent / "archives"
 
 
 def numbers(run):
     """Return a run's rows and evaluations, without the scores that no release has recorded."""
+    import continued  # only pytest has its folder on the path, and make_archives.py imports this file too
+
     *rows, evaluations = continued.numbers(run)
     new = "train_loss", "top5_"
     return [*rows, [{key: value for key, value in row.items() if not key.startswith(new)} for row in evaluations]]

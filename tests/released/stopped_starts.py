@@ -33,7 +33,7 @@ def start(machines, name, stored, **variables):
     """Start two machines with copies of the files in `stored`."""
     script, options, flags = TRAININGS[name]
     first, second = machines.add(), machines.add()
-    shutil.copytree(stored, machines.folder, dirs_exist_ok=True)
+    shutil.copytree(stored, machines.folder, ignore_dangling_symlinks=True, dirs_exist_ok=True)
     for file in first.folder.glob(".distsgd/start.json"):  # another program may have the stored port
         file.write_text(re.sub(r"tcp://[^/]+", machines.place.rpartition("/")[0], file.read_text()))
     flags = "--machines", "2", *flags

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 import torch
-from releases import SIXTH, unpack, written_by
+from releases import SEVENTH, SIXTH, unpack, written_by
 from stopped_joins import Machines
 from stopped_starts import TRAININGS, continued
 
@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 NAMES = [pytest.param(name, marks=[pytest.mark.gate] * (name == "pytorch")) for name in TRAININGS]
 
 
-@pytest.mark.parametrize("commit", [SIXTH])
+@pytest.mark.parametrize("commit", [SIXTH, SEVENTH])
 @pytest.mark.parametrize("name", NAMES)
 def test_a_stopped_training_goes_on_with_the_releases_batches_and_weights(commit, name, tmp_path):
     with written_by(commit) as files:
