@@ -162,7 +162,8 @@ def archive(
 ) -> None:
     """Pack finished runs into one small file to share.
 
-    The file holds each run's configuration, summary and evaluations. Put it in results/runs to read it like a folder.
+    The file holds each run's configuration, command, versions, summary and evaluations, and your code. An existing file
+    keeps its runs. Put it in results/runs to read it like a folder.
     """
     path = output or results_dir / "archives" / f"{experiment or 'all'}{archives.ENDING}"
     require(path.name.endswith(archives.ENDING), "--output", path, f"must end in {archives.ENDING}")
@@ -171,8 +172,8 @@ def archive(
     ]
     if not folders:
         raise LookupError("none of these runs has finished; `experiments list` shows their status")
-    archives.write(path, results_dir / "runs" / (experiment or ""), folders)
-    typer.echo(f"{path}: {len(folders)} runs, {path.stat().st_size / 1e3:,.0f} kB")
+    count = archives.write(path, results_dir / "runs" / (experiment or ""), folders, results_dir)
+    typer.echo(f"{path}: {count} runs, {path.stat().st_size / 1e3:,.0f} kB")
 
 
 app.command()(topology)

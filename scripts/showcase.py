@@ -44,7 +44,10 @@ def main() -> None:
     facts = measured([run for runs in kept.values() for run in runs.values()])
     for preset, these in kept.items() if not arguments.only_time else ():
         archive = archives.archive_of(arguments.showcase / "runs" / preset)
-        archives.write(archive, arguments.results_dir / "runs" / preset, [run.folder for run in these.values()])
+        fresh = archive.with_name(f".{archive.name}")  # the showcase keeps only the runs of today's studies
+        fresh.unlink(missing_ok=True)
+        archives.write(fresh, arguments.results_dir / "runs" / preset, [run.folder for run in these.values()])
+        fresh.replace(archive)
     record = arguments.showcase / "measured" / f"{arguments.paper}-{arguments.scale}.json"
     record.parent.mkdir(parents=True, exist_ok=True)
     record.write_text(json.dumps(facts, indent=2) + "\n")
@@ -52,7 +55,7 @@ def main() -> None:
 
 def measured(runs: Sequence[Run]) -> dict[str, str]:
     """Describe how long these runs took, and on which machine. Composing and plotting are not counted."""
-    made = [run.folder for run in runs if (run.folder / "environment.json").exists()]  # archives leave it out
+    made = [run.folder for run in runs if (run.folder / "log").exists()]  # archives leave it out
     if not made:
         raise SystemExit("all of these runs were unpacked from an archive, so there is nothing new to keep")
     environments = [json.loads((folder / "environment.json").read_text()) for folder in made]

@@ -18,7 +18,7 @@ from distsgd.runner.commands.options import user_errors
 from distsgd.runner.configuration.short_names import in_full
 from distsgd.runner.configuration.typed import refuse_sweeps, settings, without_folders
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.runs.files import read_rows
+from distsgd.runner.runs.files import read_rows, write_output
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import apart
 from distsgd.runner.schema import Config
@@ -77,8 +77,7 @@ def calibrate(
         protocol = "eager" if _sends_at_once(run) else "rendezvous"
         text = cluster_file(about, links["exchange"], compute, links["all-reduce"], config.gpus_per_node, protocol)
         path = directory / "cluster" / f"{name}.yaml"
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(text, encoding="utf-8")
+        write_output(path, text)
         typer.echo(f"Wrote {path}. Use it with: launcher=simulated cluster={name} --config-dir {directory}")
 
 

@@ -15,6 +15,7 @@ import typer
 from distsgd.core.conf.build import nearest
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.report.formats import FORMATS, Table, markdown_prose, terminal
+from distsgd.runner.runs.files import write_output
 from distsgd.runner.runs.finding import filter_runs, find_runs, in_place_of, read_run, without_trials
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import shorten
@@ -93,8 +94,7 @@ def say(message: str | None = None, *more: str | None) -> None:
 def put(text: str, output: Path | None) -> None:
     """Print the text, or write it to a file and print the path."""
     if output:
-        output.parent.mkdir(parents=True, exist_ok=True)
-        output.write_text(text, encoding="utf-8")
+        write_output(output, text)
     typer.echo(f"{output}\n" if output else text, nl=False)
 
 

@@ -18,6 +18,7 @@ from distsgd.runner.report.marks import Mark
 from distsgd.runner.report.quantities import TIMINGS, Y_AXES, has_curve, quantity_of
 from distsgd.runner.report.sheets import sheet_of
 from distsgd.runner.report.trade import SO_FAR, draw_fronts
+from distsgd.runner.runs.files import write_output
 from distsgd.runner.runs.metrics import TO_A_TARGET
 from distsgd.runner.runs.order import unknown_name
 from distsgd.runner.runs.run import Run
@@ -124,5 +125,4 @@ def rendered(figure: "Figure", form: str, caption: str = "", **settings: Any) ->
 
 def save(figure: "Figure", path: Path, caption: str = "") -> None:
     """Write the figure in the format of the path's suffix."""
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_bytes(rendered(figure, path.suffix[1:], caption))
+    write_output(path, rendered(figure, path.suffix[1:], caption))

@@ -1,21 +1,29 @@
 """Archives of finished runs. Reports read runs/sgp/virtual.tar.xz as if it were the folder runs/sgp/virtual."""
 
+import contextlib
 import errno
 import io
+import json
 import lzma
 import os
+import re
 import tarfile
 from collections.abc import Iterable
-from pathlib import Path, PosixPath
+from itertools import count
+from pathlib import Path, PosixPath, PurePath, PurePosixPath
 
 import distsgd
-from distsgd.runner.errors import ConfigError
-from distsgd.runner.runs.files import replacing
+from distsgd.runner.errors import ConfigError, require
+from distsgd.runner.machine import locks
+from distsgd.runner.runs.files import read_json, write_output
+from distsgd.runner.runs.run import damage
 
 ENDING = ".tar.xz"
-FILES = ("config.yaml", "state.json", "summary.json", "evaluations.jsonl")  # all that reports read
+FILES = ("config.yaml", "state.json", "summary.json", "evaluations.jsonl", "overrides.txt", "environment.json")
+PRIVATE = ("host", "working_folder", "command", "variables")  # of environment.json; they describe the user's machine
 COME_ALONG = Path(distsgd.__file__).parent / "showcase"  # the runs that test the papers' claims
-_OPENED: dict[Path, dict[str, bytes]] = {}
+Files = dict[str, bytes]  # by relative path
+_OPENED: dict[Path, Files] = {}
 
 
 class KeptPath(PosixPath):
@@ -37,33 +45,85 @@ def archive_of(folder: Path) -> Path:
     return folder.with_name(f"{folder.name}{ENDING}")
 
 
+def is_code(folder: PurePath) -> bool:
+    """Return whether this is code/<fingerprint>, which holds one version of the user's files and no run."""
+    return folder.parent.name == "code" and re.fullmatch("[0-9a-f]{6}", folder.name) is not None
+
+
 def opened(archive: Path) -> dict[KeptPath, list[str]]:
     """Load an archive, and return the folders of its runs with the names of their files."""
     place = archive.with_name(archive.name.removesuffix(ENDING))
-    try:
-        with tarfile.open(fileobj=io.BytesIO(lzma.decompress(archive.read_bytes()))) as files:
-            members = filter(tarfile.TarInfo.isfile, files)
-            _OPENED[place] = {member.name: file.read() for member in members if (file := files.extractfile(member))}
-    except (OSError, EOFError, lzma.LZMAError, tarfile.TarError) as error:
-        raise ConfigError(archive, ..., f"cannot be read as an archive of runs ({error})", "copy it again") from error
+    _OPENED[place] = _unpacked(archive)
     found: dict[KeptPath, list[str]] = {}
-    for name in _OPENED[place]:
-        folder, _, file_name = name.rpartition("/")
-        found.setdefault(KeptPath(place, folder), []).append(file_name)
+    for path in map(PurePosixPath, _OPENED[place]):
+        if ".earlier" not in path.parts and not is_code(PurePosixPath(*path.parts[:2])):
+            found.setdefault(KeptPath(place, path.parent), []).append(path.name)
     return found
 
 
-def write(archive: Path, place: Path, folders: Iterable[Path]) -> None:
-    """Archive the runs in these folders, which all lie below `place`. The same runs give the same bytes."""
-    paths = [folder / name for name in FILES for folder in sorted(folders)]  # similar files in a row compress best
-    packed = io.BytesIO()
-    with tarfile.open(fileobj=packed, mode="w") as files:
-        for path in paths:
-            if path.exists() or isinstance(path, KeptPath):
-                content = path.read_bytes()
-                member = tarfile.TarInfo(path.relative_to(place).as_posix())
-                member.size = len(content)
-                files.addfile(member, io.BytesIO(content))
-    archive.parent.mkdir(parents=True, exist_ok=True)
-    with replacing(archive) as temporary:
-        temporary.write_bytes(lzma.compress(packed.getvalue()))
+def write(archive: Path, place: Path, folders: Iterable[Path], results_dir: Path | None = None) -> int:
+    """Add the runs in these folders, which all lie below `place`, and their code from `results_dir`.
+
+    The archive keeps all that it had. Return the number of its runs. The same runs give the same bytes.
+    """
+    with locks.lock(archive) as acquired:
+        require(acquired, archive, ..., "is being written by another command", "try again when that has ended")
+        files = _unpacked(archive) if archive.exists() else {}
+        by_code = {}  # one run for each version of the user's files
+        for folder in sorted(folders):
+            _add_run(files, PurePosixPath(folder.relative_to(place)), folder)
+            by_code[PurePosixPath("code", str((read_json(folder / "summary.json") or {}).get("code")))] = folder
+        for code in filter(is_code, by_code):
+            files = _code_files(code, by_code[code], results_dir) | files
+        packed = io.BytesIO()
+        with tarfile.open(fileobj=packed, mode="w") as tar:
+            for name in sorted(files, key=lambda name: (name.rpartition("/")[2], name)):  # similar files compress best
+                member = tarfile.TarInfo(name)
+                member.size = len(files[name])
+                tar.addfile(member, io.BytesIO(files[name]))
+        write_output(archive, lzma.compress(packed.getvalue()))
+    return sum(name.endswith("/summary.json") and ".earlier/" not in name for name in files)
+
+
+def _unpacked(archive: Path) -> Files:
+    try:
+        with tarfile.open(fileobj=io.BytesIO(lzma.decompress(archive.read_bytes()))) as tar:
+            members = filter(tarfile.TarInfo.isfile, tar)
+            return {os.path.normpath(each.name): file.read() for each in members if (file := tar.extractfile(each))}
+    except (OSError, EOFError, lzma.LZMAError, tarfile.TarError) as error:
+        problem = f"cannot be read as an archive of runs ({error})"
+        raise ConfigError(archive, ..., problem, "copy it again, or move it away") from error
+
+
+def _add_run(files: Files, inside: PurePosixPath, folder: Path) -> None:
+    """Add a run. A damaged one replaces nothing, and another attempt moves the earlier one to .earlier/."""
+    old = {name: files[key] for name in FILES if (key := f"{inside}/{name}") in files}
+    if old and damage(folder):
+        return
+    new = _run_files(folder)
+    if any(old[name] != new.get(name) for name in ("summary.json", "evaluations.jsonl") if name in old):
+        attics = (inside.parent / ".earlier" / f"{inside.name}-{number}" for number in count(1))
+        attic = next(each for each in attics if f"{each}/summary.json" not in files)
+        files |= {f"{attic}/{name}": files.pop(f"{inside}/{name}") for name in old}
+    files |= {f"{inside}/{name}": content for name, content in new.items()}
+
+
+def _run_files(folder: Path) -> Files:
+    files = {}
+    for name in FILES:
+        with contextlib.suppress(FileNotFoundError):
+            files[name] = (folder / name).read_bytes()
+    if files.pop("environment.json", None) and (environment := read_json(folder / "environment.json")):
+        shared = {key: value for key, value in environment.items() if key not in PRIVATE}
+        files["environment.json"] = f"{json.dumps(shared, indent=2)}\n".encode()
+    return files
+
+
+def _code_files(code: PurePosixPath, folder: Path, results_dir: Path | None) -> Files:
+    """Return the user's files of a run, from the archive that it is in and from the results folder."""
+    sources = (_OPENED.get(each, {}) for each in folder.parents)
+    files = {name: content for each in sources for name, content in each.items() if name.startswith(f"{code}/")}
+    if results_dir is not None:
+        paths = (path for path in (results_dir / code).rglob("*") if path.is_file() and path.suffix != ".pyc")
+        files |= {path.relative_to(results_dir).as_posix(): path.read_bytes() for path in paths}
+    return files

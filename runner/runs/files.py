@@ -4,6 +4,7 @@ import contextlib
 import json
 import math
 import os
+import shutil
 import threading
 import time
 from collections.abc import Iterator
@@ -16,7 +17,7 @@ from distsgd.runner.errors import UnwritableError
 
 __all__ = [
     "Row", "RowWriter", "finite", "json_or_problem", "read_json", "read_rows", "replacing", "unwritable",
-    "write_json", "write_text", "writing",
+    "write_json", "write_output", "write_text", "writing",
 ]  # fmt: skip
 BLOCK = 4096  # file systems allocate this many bytes at a time
 
@@ -33,6 +34,23 @@ def unwritable(folder: Path) -> UnwritableError | None:
         with contextlib.suppress(OSError):
             probe.unlink(missing_ok=True)
     return None
+
+
+def write_output(path: Path, content: bytes | str) -> None:
+    """Write a file for the user, such as a table. An earlier one stays until the new one is whole and on the disk."""
+    content = content.encode() if isinstance(content, str) else content
+    path.parent.mkdir(parents=True, exist_ok=True)
+    if path.exists() and not path.is_file():  # such as /dev/stdout
+        path.write_bytes(content)
+        return
+    with replacing(target := Path(os.path.realpath(path)) if path.is_symlink() else path) as temporary:
+        with temporary.open("wb") as file:
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+        if target.exists():
+            target.open("ab").close()  # a rename would ignore that the file is read-only
+            shutil.copymode(target, temporary)
 
 
 def finite(value: float) -> float | None:

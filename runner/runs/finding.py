@@ -217,8 +217,8 @@ def _walk(folder: Path, root: Path, depth: int = 0) -> Iterator[Run]:
 
 
 def _is_ignored(entry: os.DirEntry[str]) -> bool:
-    """Ignore hidden files, files of the operating system, and links to a parent folder."""
-    if entry.name.startswith(".") or entry.name in _SYSTEM_FILES:
+    """Ignore hidden files, files of the operating system, an unpacked archive's code, and links to a parent folder."""
+    if entry.name.startswith(".") or entry.name in _SYSTEM_FILES or archives.is_code(Path(entry.path)):
         return True
     return entry.is_symlink() and Path(entry.path).parent.resolve().is_relative_to(os.path.realpath(entry.path))
 

@@ -11,12 +11,12 @@ from typing import Any
 
 from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.core.text import read_text
-from distsgd.runner.identity import PROVENANCE, method, named_today
+from distsgd.runner.identity import PROVENANCE, identity, method, named_today
 from distsgd.runner.machine.locks import deserted, lock_file
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.differences import settings_in_file
 from distsgd.runner.runs.divergence import diverged_since, has_diverged, without_scores
-from distsgd.runner.runs.files import Row, json_or_problem
+from distsgd.runner.runs.files import Row, json_or_problem, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.metrics import METRICS, has_optimum, score_key
 from distsgd.runner.runs.order import as_meant, is_number, shorten
@@ -36,6 +36,7 @@ _SUMMARISED = (
     *("algorithm", "topology", "dataset", "model", "problem", "launcher", "cluster", "cost", "failures", "lr"),
     *("epochs", "device", "gpu", "backend", "batch_norm", "evaluated_model", *COUNTS, *_OPTIONAL_TEXTS),
 )
+_FINAL_SCORES = ("top1_mean_model", "loss_mean_model")  # a summary repeats these from the last evaluation
 _SUMMARY_TYPES: list[tuple[tuple[str, ...], str, Callable[[Any], object]]] = [
     (_TEXTS, "text", lambda value: type(value) is str),
     (COUNTS, "a whole number", lambda value: type(value) is int),
@@ -141,7 +142,10 @@ def own_scores(values: Row, settings: Row | None = None) -> Row:
 
 
 def read_evaluations(run: Run) -> tuple[list[Row], str | None]:
-    """Return the valid evaluations in order, and what is wrong with the file. The last row of each epoch counts."""
+    """Return the valid evaluations in order, and what is wrong with the file. The last row of each epoch counts.
+
+    A finished run has all its evaluations or none, because a part of them would give a wrong time to a target.
+    """
     path = RunFolder(run.folder).evaluations_file
     try:
         content = path.read_bytes()
@@ -155,9 +159,50 @@ def read_evaluations(run: Run) -> tuple[list[Row], str | None]:
         elif line.strip():
             skipped.append(number)
     rows = [by_epoch[epoch] for epoch in sorted(by_epoch)]
+    problem = None if rows else "contains no evaluation"
     if skipped:
-        return rows, f"{path}: skipped line {shorten(skipped)}, not an evaluation"
-    return rows, None if rows else f"{path}: contains no evaluation"
+        problem = f"line {shorten(skipped)} is not an evaluation"
+    if run.summary is not None and (problem := problem or _mismatch(rows, run.summary)):
+        rows = []
+    return rows, problem and f"{path}: {problem}"
+
+
+def _mismatch(rows: list[Row], summary: Row) -> str | None:
+    """Say why these are not all the evaluations that have led to this summary."""
+    last, epochs = rows[-1], summary.get("epochs") or 0
+    end = summary.get("stopped_at") or summary.get("diverged_at") or summary.get("iterations") or math.inf
+    if last["epoch"] < epochs and (last.get("step") or 0) < end:
+        return f"ends at epoch {last['epoch']:g} of {epochs}"
+    if len(rows) != summary.get("evaluation_count", len(rows)):
+        return f"has {len(rows)} evaluations, but the run made {summary['evaluation_count']}"
+    if any(last[key] != summary[key] for key in _FINAL_SCORES if key in last and key in summary):
+        return "does not end with the scores of summary.json"
+    return None
+
+
+def write_summary(folder: Path, summary: Row) -> None:
+    """Finish a run. Its evaluations must be on the disk, and are counted so that a loss of some can be noticed."""
+    rows, _ = read_evaluations(Run(folder, "", "running"))
+    write_json(RunFolder(folder).summary_file, summary | ({"evaluation_count": len(rows)} if rows else {}))
+
+
+def damage(folder: Path) -> str | None:
+    """Say why a folder does not hold a whole result: a summary, with the configuration and the evaluations of its run.
+
+    Only a whole result counts as finished for a repeated command, a search or a race.
+    """
+    files = RunFolder(folder)
+    summary, problem = json_or_problem(files.summary_file)
+    if problem := problem or _summary_problem(summary, files.summary_file):
+        return problem
+    try:
+        config = configured.read_only(files.config_file)
+        is_own = identity(config) == folder.name
+    except (ValueError, LookupError, TypeError, AttributeError):  # keys are missing, or of other types
+        is_own = False
+    if not is_own:
+        return f"{files.config_file}: is not the whole configuration of this run"
+    return None if config.timing_only else read_evaluations(Run(folder, "", "finished", summary=summary))[1]
 
 
 def _parse_evaluation(line: bytes) -> Row | None:
@@ -196,8 +241,8 @@ def read(folder: Path, group: str, inside: Container[str]) -> Run:
 def _summary_problem(summary: Row, path: Path) -> str | None:
     if not isinstance(summary.get("algorithm"), str):
         return f"{path}: is not the summary of a run, because it names no algorithm"
-    if (identity := summary.get("identity") or path.parent.name) != path.parent.name:
-        return f"{path}: is the summary of run {identity}, in a folder of another name"
+    if (name := summary.get("identity") or path.parent.name) != path.parent.name:
+        return f"{path}: is the summary of run {name}, in a folder of another name"
     for keys, expected, fits in _SUMMARY_TYPES:
         for key in keys:
             if summary.get(key) is not None and not fits(summary[key]):

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from distsgd.runner.report.figures import save
 from distsgd.runner.report.formats import FORMATS, SUFFIXES, Table
+from distsgd.runner.runs.files import write_output
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -35,16 +36,15 @@ def save_figure(
     for path in pictures:
         save(bare if size or path.suffix == ".pdf" else figure, path, caption)
     text = Path(f"{stem}.txt")
-    text.write_text(f"{caption}\n", encoding="utf-8")
+    write_output(text, f"{caption}\n")
     return [*pictures, text]
 
 
 def save_table(table: Table, stem: Path, suffixes: Sequence[str] = (".tex", ".csv")) -> list[Path]:
     """Write `<stem><suffix>` for each suffix, and return the paths."""
-    stem.parent.mkdir(parents=True, exist_ok=True)
     paths = [Path(f"{stem}{suffix}") for suffix in suffixes]
     for path in paths:
-        path.write_text(FORMATS[SUFFIXES[path.suffix]](table), encoding="utf-8")
+        write_output(path, FORMATS[SUFFIXES[path.suffix]](table))
     return paths
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import tarfile
 from pathlib import Path
 
 import pytest
@@ -66,3 +67,51 @@ def test_nothing_finished_makes_none(results: Path) -> None:
     assert done.exit_code == 1
     assert "none of these runs has finished" in done.stderr
     assert not (results / "archives").exists()
+
+
+def members(archive: Path) -> dict[str, bytes]:
+    with tarfile.open(archive) as files:
+        return {each.name: files.extractfile(each).read() for each in files}  # type: ignore[union-attr]
+
+
+def test_it_keeps_its_runs_and_never_takes_a_damaged_one_instead(results: Path) -> None:
+    said("archive", "--results-dir", results)
+    before = members(archive := results / "archives/all.tar.xz")
+    shutil.rmtree(results / "runs/sgp/table1/aa")
+    (results / "runs/sgp/table1/bb/evaluations.jsonl").write_text("")
+    write_run(results, identity="ee", experiment="sgp/table1")
+    assert "4 runs" in said("archive", "--results-dir", results)
+    assert members(archive).items() > before.items()
+
+
+def test_a_damaged_one_is_not_replaced(results: Path) -> None:
+    said("archive", "--results-dir", results)
+    archive = results / "archives/all.tar.xz"
+    for content in (archive.read_bytes()[:-20], b""):
+        archive.write_bytes(content)
+        assert CliRunner().invoke(app, ["archive", "--results-dir", str(results)]).exit_code == 2
+        assert archive.read_bytes() == content
+
+
+def test_it_has_the_code_the_command_and_the_versions(tmp_path: Path) -> None:
+    folder = write_run(tmp_path / "mine", identity="aa", code="3fa9c1")
+    (folder / "overrides.txt").write_text("seed=0\n")
+    (folder / "environment.json").write_text(json.dumps({"torch": "2", "host": "h", "variables": {"A": "b"}}))
+    for code in ("3fa9c1", "000000"):
+        (tmp_path / "mine/code" / code / "lab").mkdir(parents=True)
+        (tmp_path / "mine/code" / code / "lab/config.yaml").write_text(code)
+    sent, passed_on = tmp_path / "theirs/runs/sent.tar.xz", tmp_path / "on.tar.xz"
+    said("archive", "-o", sent, "--results-dir", tmp_path / "mine")
+    said("archive", "sent", "-o", passed_on, "--results-dir", tmp_path / "theirs")
+    files = members(sent)
+    assert members(passed_on) == files
+    assert {name: files[name] for name in files if name.startswith("code/")} == {
+        "code/3fa9c1/lab/config.yaml": b"3fa9c1"
+    }
+    assert (files["sgp/aa/overrides.txt"], json.loads(files["sgp/aa/environment.json"])) == (
+        b"seed=0\n",
+        {"torch": "2"},
+    )
+    shutil.unpack_archive(sent, tmp_path / "unpacked/runs", filter="data")
+    for place in ("theirs", "unpacked"):
+        assert [run.identity for run in find_runs(tmp_path / place)] == ["aa"]
