@@ -72,7 +72,7 @@ def _writable(cells: list[Cell], console: Console, *also: str) -> tuple[list[Cel
         refusal = permissions.refusal([run.folder.parent, run.folder, locks.lock_file(run.folder), *shared])
         if refusal is None:
             permitted.append((run.config, run.overrides))
-        elif run.done and run.files.summary() is not None:
+        elif run.done:
             run.report(console, finished_before(run.folder, run.config))
         elif run.files.status() in ACTIVE and not locks.deserted(run.folder):
             run.report(console, f"is already {run.files.status()}, skipped")
@@ -189,10 +189,9 @@ class Sweep:
             if not acquired:
                 return "is running in another process, skipped"
             if run.done and not (isinstance(launch, Machines) and is_uncollected(run)):
-                if run.files.summary() is not None:
-                    copied = "".join(f"; copied to {name}" for name in tracking.catch_up(run.config, run.folder))
-                    return _with_remarks(finished_before(run.folder, run.config) + copied, run)
-                run.report(self.console, "summary.json cannot be read, so the run is set aside and starts again")
+                copied = "".join(f"; copied to {name}" for name in tracking.catch_up(run.config, run.folder))
+                return _with_remarks(finished_before(run.folder, run.config) + copied, run)
+            run.report_damage(self.console)
             if isinstance(launch, Machines):
                 part = Part(launch, run)
                 with _recording_failure(run.files):

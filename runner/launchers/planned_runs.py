@@ -24,6 +24,7 @@ from distsgd.runner.identity import method_name
 from distsgd.runner.runs import checkpoints, configured, meeting, saved_model
 from distsgd.runner.runs.files import Row, read_json, write_json, write_text, writing
 from distsgd.runner.runs.folder import RunFolder, run_folder
+from distsgd.runner.runs.run import damage
 from distsgd.runner.schema import Cell, Config
 
 INITIAL_FILES = {"config.yaml", "overrides.txt", "environment.json", "state.json", "log"}
@@ -50,8 +51,13 @@ class PlannedRun:
 
     @property
     def done(self) -> bool:
-        is_finished = self.files.status() == "finished" and not self.config.rerun
+        is_finished = not self.config.rerun and not damage(self.folder)
         return is_finished and not saved_model.can_be_made_up(self.folder, self.config)
+
+    def report_damage(self, console: Console) -> None:
+        """Say why a run that had finished is made again."""
+        if self.files.status() == "finished" and not self.config.rerun and (problem := damage(self.folder)):
+            self.report(console, f"{problem}, so the run is set aside and starts again")
 
     def report(self, console: Console, text: str, style: str | None = None) -> None:
         say(console, f"{self.heading}: {text}  {self.folder}", style)
@@ -88,10 +94,6 @@ def finished_before(folder: Path, config: Config) -> str:
     message = "already finished, skipped (rerun=true runs it again)"
     if provenance.is_unknown(config):
         message += NO_PROVENANCE
-    try:
-        configured.part(RunFolder(folder).config_file, "choices")
-    except ValueError:
-        message += "; its config.yaml cannot be read, but its identity matches these settings"
     if changes := _changed_variables(RunFolder(folder).environment_file, config):
         message += f"; warning: it ran with other variables ({changes}), and another results_dir keeps both runs"
     return message
@@ -138,7 +140,7 @@ def open_folder(
         run.write_state("running")
         return None
     shutil.rmtree(Rendezvous(folder).path, ignore_errors=True)
-    if run.summary_file.exists() and not config.rerun and saved_model.can_be_made_up(folder, config):
+    if not config.rerun and saved_model.can_be_made_up(folder, config) and not damage(folder):
         run.write_state(status, reason)  # from here on it resumes like any other run
         run.summary_file.replace(run.log_folder / "summary-without-model.json")
     checkpoint = None if config.rerun or keep is False or run.status() == "finished" else checkpoints.newest(folder)

@@ -235,6 +235,7 @@ def _submit_array(array: list[Placed], console: Console) -> bool:
         if runs[0].config.launcher.snapshot:
             snapshot.take(submission)
         for run in runs:  # write "queued" before sbatch, so that it cannot overwrite a rank's "running"
+            run.report_damage(console)
             checkpoint = open_folder(run.folder, run.config, run.overrides, "queued", "submitted to SLURM")
             notes.append(beginning(run.folder, run.config, checkpoint))
             run.files.job_file.unlink(missing_ok=True)  # from an earlier attempt

@@ -210,18 +210,14 @@ def _with_evaluations(runs: Sequence[Run]) -> tuple[list[tuple[Run, list[Row]]],
 
 
 def _complete_evaluations(run: Run) -> tuple[list[Row], str | None]:
-    """Read the evaluations, but reject a file that ends before training did."""
+    """Read the evaluations, and estimate the bytes that they lack."""
     rows, problem = read_evaluations(run)
-    epochs = run.values.get("epochs") or 0
-    has_stopped = bool(rows) and (rows[-1].get("step") or 0) >= (_last_step(run.values) or math.inf)
-    if rows and (last := rows[-1]["epoch"]) < epochs and not has_stopped:
-        path = RunFolder(run.folder).evaluations_file
-        return [], f"skipped {path}: it ends at epoch {last:g} of {epochs}; rerun=true repeats the run"
+    epochs, last = run.values.get("epochs") or 0, rows[-1]["epoch"] if rows else 0
     for row in rows:
         if row.get("bytes_sent") is None and epochs:  # older runs recorded only the total
             row["bytes_sent"] = (run.values.get("bytes_sent") or 0) * row["epoch"] / (min(epochs, last) or 1)
             row["bytes_estimated"] = True
-    return rows, problem
+    return rows, problem and f"skipped {problem}; the run's command makes it again"
 
 
 def _finite_or_nan(value: Any) -> float:

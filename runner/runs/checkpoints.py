@@ -6,6 +6,7 @@ checkpoints/step-00000120/complete.json       written last
 
 import os
 import shutil
+import zipfile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -33,7 +34,7 @@ def save(folder: Path, step: int, rank: int, content: dict[str, Any]) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         with temporary.open("wb") as file:
             try:
-                torch.save(content, file)
+                torch.save(content | {"origin": _origin(folder, step, rank)}, file)
             except RuntimeError as error:  # on a full disk, torch's own error hides the cause
                 raise error.__context__ or error  # noqa: B904
             file.flush()
@@ -59,14 +60,22 @@ def load(folder: Path, step: int, rank: int, device: "torch.device") -> dict[str
     import torch
 
     path = file_of(folder, step, rank)
+    remedy = f"remove {path.parent} to resume from the previous checkpoint, or start again with rerun=true"
     try:
+        with zipfile.ZipFile(path) as parts:  # torch writes checksums, but does not compare them
+            if part := parts.testzip():
+                raise zipfile.BadZipFile(f"{part} has a wrong checksum")
         content: dict[str, Any] = torch.load(path, map_location=device, weights_only=True)
-    except (OSError, RuntimeError, KeyError, EOFError) as error:  # torch raises these for a damaged file
-        raise RunFailedError(
-            f"{path} cannot be read ({type(error).__name__}: {error}); remove {path.parent} to resume from the "
-            "previous checkpoint, or start again with rerun=true"
-        ) from error
+    except (OSError, RuntimeError, KeyError, EOFError, zipfile.BadZipFile) as error:
+        raise RunFailedError(f"{path} cannot be read ({type(error).__name__}: {error}); {remedy}") from error
+    expected = _origin(folder, step, rank)
+    if (origin := content.pop("origin", expected)) != expected:
+        raise RunFailedError(f"{path} is the checkpoint of {origin}; {remedy}")
     return content
+
+
+def _origin(folder: Path, step: int, rank: int) -> str:
+    return f"run {folder.absolute().name} at step {step}, rank {rank}"
 
 
 def steps(folder: Path) -> list[int]:

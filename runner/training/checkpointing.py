@@ -20,7 +20,7 @@ from distsgd.core.suspension import SUSPENSIONS
 from distsgd.runner.emulation.timetable import announce
 from distsgd.runner.errors import UnwritableError
 from distsgd.runner.runs import checkpoints, saved_model
-from distsgd.runner.runs.files import read_json, write_json
+from distsgd.runner.runs.files import read_json, write_json, write_text
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import apart
 from distsgd.runner.schema import Config
@@ -48,6 +48,8 @@ class Checkpointer:
         self.timer = Timer(config.checkpoint_every_s)
         self.recorder: Recorder | None = None  # servers record nothing
         if not parts.mesh.is_server:
+            if saved.get("evaluations"):  # their file may have been cut, as by a power failure
+                write_text(RunFolder(folder).evaluations_file, saved["evaluations"])
             journal = Journal(folder, parts.mesh.rank, saved=saved.get("journal"))
             self.recorder = Recorder(journal, config, parts.worker, parts.iterations_per_epoch, "wall")
             if saved:
@@ -113,6 +115,8 @@ class Checkpointer:
                 "clock_s": parts.clock.stopped_s,
                 "claimed": None if parts.batch_queue is None else parts.batch_queue.taken,
             }
+            if parts.mesh.rank == 0:
+                content["evaluations"] = RunFolder(self.folder).evaluations_file.read_text(encoding="utf-8")
             checkpoints.save(self.folder, step, parts.mesh.rank, content)
             is_saved = True
         is_whole = bool(gather([is_saved]).all())

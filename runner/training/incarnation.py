@@ -24,6 +24,7 @@ from distsgd.runner.runs import checkpoints, saved_model
 from distsgd.runner.runs.files import Row, RowWriter, read_json, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import NEEDS_ALL, apart
+from distsgd.runner.runs.run import write_summary
 from distsgd.runner.schema import Config
 from distsgd.runner.training.by_time import Forecast, Timer, anyone_saves
 from distsgd.runner.training.checkpointing import (
@@ -360,7 +361,7 @@ class Incarnation:
         self.history.store()
         if not self.needs_all:
             write_json(self.run.path / "absences.json", {"absences": self.worker.missed.absences})
-        write_json(self.run.summary_file, summary)
+        write_summary(self.run.path, summary)
         remove_unneeded(self.config, self.run.path)
 
     def close(self) -> None:

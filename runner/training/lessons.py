@@ -19,7 +19,7 @@ import torch
 from distsgd.algorithms.worker import Vector
 from distsgd.runner.cluster.make import is_predictable
 from distsgd.runner.identity import VIRTUAL_GROUPS, content
-from distsgd.runner.runs.files import Row, read_json, write_json, write_text
+from distsgd.runner.runs.files import Row, read_json, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runtimes.gradients import NoGradients, Work
 from distsgd.runner.schema import Config
@@ -77,21 +77,32 @@ def keep(config: Config, folder: Path) -> None:
     ):
         with contextlib.suppress(OSError):  # reuse only saves time, and the folder may belong to another user
             index.parent.mkdir(exist_ok=True)
-            write_text(index, os.path.relpath(folder, index.parent.parent))
+            place = os.path.relpath(folder, index.parent.parent)
+            write_json(index, {"folder": place, "checksum": _checksum(index, _records(folder))})
+
+
+def _records(folder: Path) -> list[bytes]:
+    return [RunFolder(folder).rows_file(0).read_bytes(), RunFolder(folder).evaluations_file.read_bytes()]
+
+
+def _checksum(index: Path, records: list[bytes]) -> str:
+    """Tie the records, as the run wrote them, to the key under which they are offered."""
+    return hashlib.sha256(b"\0".join([index.name.encode(), *records])).hexdigest()
 
 
 def find(config: Config, folder: Path) -> Lesson | None:
-    """Load a finished run with the same numbers, if there is one, and name it in this run's environment.json."""
+    """Load an undamaged run with the same numbers, if there is one, and name it in this run's environment.json."""
     if config.rerun or (index := _index_file(config, folder)) is None:
         return None
+    offer = read_json(index) or {}
+    other = index.parent.parent / str(offer.get("folder"))
     try:
-        other = RunFolder(index.parent.parent / index.read_text())
-        files = other.rows_file(0), other.evaluations_file
-        rows, evaluations = ([*map(json.loads, file.read_text().splitlines())] for file in files)
-        lesson = None if other.summary() is None else Lesson(rows, evaluations, config.gpus_per_worker)
-    except (OSError, ValueError):  # the run was deleted or edited
+        records = _records(other)
+    except OSError:  # there is no such run, or it was deleted
         return None
-    if lesson is not None:
-        file = RunFolder(folder).environment_file
-        write_json(file, (read_json(file) or {}) | {"learnt_in": other.path.name})
-    return lesson
+    if _checksum(index, records) != offer.get("checksum"):
+        return None
+    file = RunFolder(folder).environment_file
+    write_json(file, (read_json(file) or {}) | {"learnt_in": other.name})
+    rows, evaluations = ([*map(json.loads, each.splitlines())] for each in records)
+    return Lesson(rows, evaluations, config.gpus_per_worker)

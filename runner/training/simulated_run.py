@@ -7,9 +7,9 @@ from pathlib import Path
 import torch
 
 from distsgd.runner.cluster.make import iterations_per_epoch
-from distsgd.runner.runs.files import Row, write_json
-from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.metrics import SCORES
+from distsgd.runner.runs.run import write_summary
 from distsgd.runner.runs.tracking import tracked
 from distsgd.runner.schema import Config
 from distsgd.runner.training import lessons, repetition
@@ -54,7 +54,7 @@ def _write_simulated(config: Config, folder: Path, device: torch.device) -> None
     goes_on = config.failures["collective"] == "continue"
     missed = workers[0].missed.summary(len(workers)) | {"time_lost_s": None} if goes_on else None
     summary = summarise(config, totals, final, simulation.per_epoch, simulation.staleness, missed=missed)
-    write_json(RunFolder(folder).summary_file, summary)
+    write_summary(folder, summary)
     if replicas and lesson is None and not simulation.cluster.was_watched:
         lessons.keep(config, folder)
 
@@ -69,4 +69,4 @@ def _write_extrapolated(config: Config, folder: Path, pace: repetition.Pace) -> 
             recorder.close()
             totals.append(recorder.totals())
     summary = summarise(config, torch.tensor(totals, dtype=torch.float64), NOT_EVALUATED, per_epoch, pace.staleness)
-    write_json(RunFolder(folder).summary_file, summary)
+    write_summary(folder, summary)

@@ -13,8 +13,8 @@ from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import HaltedError
 from distsgd.runner.machine.halting import Halt
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
-from distsgd.runner.runs.files import Row, write_json
-from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runs.files import Row
+from distsgd.runner.runs.run import write_summary
 from distsgd.runner.runs.tracking import tracked
 from distsgd.runner.schema import Config
 from distsgd.runner.training.asynchronous import AsynchronousTraining
@@ -57,7 +57,7 @@ def train(config: Config, folder: Path, device: torch.device) -> None:
             summary = summarise(
                 config, totals, final, parts.iterations_per_epoch, staleness, checkpointer.restarts, late_s
             )
-            write_json(RunFolder(folder).summary_file, summary)
+            write_summary(folder, summary)
             remove_unneeded(config, folder)
 
 

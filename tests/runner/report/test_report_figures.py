@@ -3,7 +3,6 @@
 import csv
 import io
 import json
-import math
 from pathlib import Path
 
 import numpy as np
@@ -154,8 +153,10 @@ def test_times_that_end_far_apart_have_a_logarithmic_axis(results: Path) -> None
 def test_a_seed_that_diverged_breaks_the_line_and_is_counted(results: Path) -> None:
     (path,) = results.glob("runs/*/sgp-4-1/evaluations.jsonl")
     rows = [json.loads(line) for line in path.read_text().splitlines()]
-    rows[-1]["loss_mean_model"] = math.nan
+    rows[-1]["loss_mean_model"] = None
     path.write_text("".join(json.dumps(row) + "\n" for row in rows))
+    summary = path.with_name("summary.json")
+    summary.write_text(json.dumps(json.loads(summary.read_text()) | {"loss_mean_model": None}))
     figure, _, _ = figures.draw(find_runs(results), x="epoch", y="loss", by=None)
     _, loss = drawn(figure, 0)["sgp, 4 nodes (1 of 2 diverged)"]
     assert np.isfinite(loss).tolist() == [True, True, False]
@@ -165,13 +166,13 @@ def test_seeds_on_different_epochs_are_interpolated_on_their_common_ones(results
     (path,) = results.glob("runs/*/sgp-4-1/evaluations.jsonl")
     path.write_text(
         '{"epoch": 1, "time_s": 10, "loss_mean_model": 4}\n{"epoch": 2.5, "time_s": 40, "loss_mean_model": 1}\n'
-        '{"epoch": 3, "time_s": 50, "loss_mean_model": 1}\n'
+        '{"epoch": 3, "time_s": 50, "loss_mean_model": 0.2}\n'
     )
     curves, _ = folded_curves(find_runs(results, where=["nodes=4", "algorithm=sgp"]), ["method"], "loss_mean_model")
     other = evaluations(results, "sgp-4-0", "loss_mean_model")
     np.testing.assert_array_equal(curves[0].epoch, [1, 2, 2.5, 3])
     between = (other[1] + other[2]) / 2
-    np.testing.assert_allclose(curves[0].mean * 2, [other[0] + 4, other[1] + 2, between + 1, other[2] + 1])
+    np.testing.assert_allclose(curves[0].mean * 2, [other[0] + 4, other[1] + 2, between + 1, other[2] + 0.2])
     assert curves[0].runs == 2
 
 
@@ -179,7 +180,7 @@ def test_a_file_that_was_cut_at_a_lines_end_is_named_and_left_out(results: Path)
     (path,) = results.glob("runs/*/sgp-4-1/evaluations.jsonl")
     path.write_text("".join(path.read_text().splitlines(keepends=True)[:2]))
     curves, problems = folded_curves(find_runs(results), ["method", "nodes"], "loss_mean_model")
-    assert problems == [f"skipped {path}: it ends at epoch 2 of 3; rerun=true repeats the run"]
+    assert problems == [f"skipped {path}: ends at epoch 2 of 3; the run's command makes it again"]
     assert {curve.key: (curve.runs, curve.epoch.tolist()) for curve in curves}["sgp", 4] == (1, [1, 2, 3])
     (run,) = (run for run in find_runs(results) if run.identity == "sgp-4-1")
     assert top1_curve(run) == ([], problems[0])  # claims use this
@@ -195,14 +196,14 @@ def test_a_row_that_holds_something_else_than_numbers_is_skipped(key: str, value
     row = json.loads(first) | {key: "HERE"}
     path.write_text("\n".join([json.dumps(row).replace('"HERE"', value), *others]))
     _, _, problems = figures.draw(find_runs(results, "sgp", ["nodes=4"]), x="time", y="error", by=None)
-    assert problems == [f"{path}: skipped line 1, not an evaluation"]
+    assert problems == [f"skipped {path}: line 1 is not an evaluation; the run's command makes it again"]
 
 
 def test_unreadable_curves_are_named_and_left_out(results: Path) -> None:
     (path,) = results.glob("runs/*/sgp-4-1/evaluations.jsonl")
     path.write_bytes(b"\x00\xff")
     _, _, problems = figures.draw(find_runs(results), x=None, y=None, by=None)
-    assert problems == [f"{path}: skipped line 1, not an evaluation"]
+    assert problems == [f"skipped {path}: line 1 is not an evaluation; the run's command makes it again"]
     for path in results.glob("runs/*/*/evaluations.jsonl"):
         path.unlink()
     with pytest.raises(LookupError, match="no finished run has an evaluation"):

@@ -215,10 +215,11 @@ def test_evaluations_survive_truncation_repeats_and_noise(results: Path) -> None
     path = run.folder / "evaluations.jsonl"
     rows = [{"epoch": 2, "loss_mean_model": math.nan}, {"epoch": 1, "time_s": 1}, {"epoch": 1, "time_s": 5}]
     path.write_text("".join(json.dumps(row) + "\n" for row in rows) + '\n[]\n{"epoch": "x"}\n{"epoch": 3, "ti')
-    got, problem = read_evaluations(run)
+    assert read_evaluations(run)[0] == []  # only an unfinished run may have a part of them
+    got, problem = read_evaluations(Run(run.folder, run.group, "running"))
     assert [row["epoch"] for row in got] == [1, 2]
     assert got[0]["time_s"] == 5
-    assert problem == f"{path}: skipped line 5, 6, 7, not an evaluation"
+    assert problem == f"{path}: line 5, 6, 7 is not an evaluation"
     path.unlink()
     assert read_evaluations(run)[0] == []
     assert str(path) in (read_evaluations(run)[1] or "")

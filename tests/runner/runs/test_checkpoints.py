@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import torch
 
+from distsgd.runner.errors import RunFailedError
 from distsgd.runner.runs import checkpoints
 
 CPU = torch.device("cpu")
@@ -63,3 +64,16 @@ def test_nothing_is_unpickled(tmp_path: Path) -> None:
     with pytest.raises(pickle.UnpicklingError):
         checkpoints.load(tmp_path, 1, 1, CPU)
     assert not (tmp_path / "touched").exists()
+
+
+@pytest.mark.parametrize("damage", ["empty", "cut", "zeros", "another run", "another step", "another rank"])
+def test_a_damaged_one_is_refused(tmp_path: Path, damage: str) -> None:
+    for folder, step, rank in (("aa", 1, 0), ("bb", 1, 0), ("aa", 2, 0), ("aa", 1, 1)):
+        checkpoints.save(tmp_path / folder, step, rank, {"x": torch.ones(10_000)})
+    whole = (path := checkpoints.file_of(tmp_path / "aa", 1, 0)).read_bytes()
+    others = {"another run": ("bb", 1, 0), "another step": ("aa", 2, 0), "another rank": ("aa", 1, 1)}
+    contents = {key: checkpoints.file_of(tmp_path / run, *at).read_bytes() for key, (run, *at) in others.items()}
+    contents |= {"empty": b"", "cut": whole[:-9], "zeros": whole[:9000] + bytes(4096) + whole[9000 + 4096 :]}
+    path.write_bytes(contents[damage])
+    with pytest.raises(RunFailedError, match="rerun=true"):
+        checkpoints.load(tmp_path / "aa", 1, 0, CPU)

@@ -28,6 +28,8 @@ def run(tmp_path, monkeypatch) -> RunFolder:
     run = RunFolder(run_folder(config))
     open_folder(run.path, config, [], "finished")
     write_json(run.summary_file, {"algorithm": "allreduce", "diverged_at": None})
+    run.rows_file(0).touch()
+    run.evaluations_file.write_text(f'{{"epoch": {config.epochs}}}\n')
     write_json(run.environment_file, {"dirty": False, "command": ""})
     for path in (tmp_path, *tmp_path.rglob("*")):
         path.chmod(0o777)

@@ -121,3 +121,16 @@ def test_a_simulation_closes_the_source_that_it_was_given() -> None:
     assert simulation.source is simulation.cluster.source is source
     simulation.close()
     source.close.assert_called_once()
+
+
+@pytest.mark.parametrize("name", ["rank-00000.jsonl", "evaluations.jsonl"])
+def test_a_damaged_run_is_not_reused(name: str, tmp_path: Path) -> None:
+    slow = configure(*TASK, *SLOW)
+    trained, other = run(tmp_path / "elsewhere/slow", slow), run(tmp_path / "other/seed", configure(*TASK, "seed=1"))
+    run(tmp_path / "here/fast", configure(*TASK))
+    [index], path = (tmp_path / "here/.learnt").iterdir(), tmp_path / "here/fast" / name
+    offer, lines = index.read_text(), path.read_text().splitlines(keepends=True)
+    for number, text in enumerate(["", "".join(lines[:-1]), "".join(lines[1:]), other[name]]):
+        path.write_text(text)
+        index.write_text(offer)
+        assert run(tmp_path / f"here/{number}", slow) == trained
