@@ -60,6 +60,7 @@ AT_LEAST = {
     "problem.accumulate": 1,
     "cluster.gpus_per_node": 1,
 }
+MOST_RUNS = 50_000  # of one command
 STEPS_PER_EPOCH = 10  # of problem=quadratic and problem=consensus
 SHARES = ("evaluation.validation", "problem.label_smoothing")
 

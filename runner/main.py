@@ -170,8 +170,8 @@ def tune_and_run(command: Command, cells: list[Cell]) -> int:
     status = tune(command.searches, lines)
     if status >= 128:
         return status
-    tuned = [(config, each.final(words)) for each in command.searches if each.best for config, words in each.cells]
-    finals = {run_folder(config): [cell] for (config, _), cell in zip(tuned, lines.runs(tuned), strict=True)}
+    tuned = [(cell, each.final(cell[1])) for each in command.searches if each.best for cell in each.cells]
+    finals = {run_folder(config): [cell] for ((config, _), _), cell in zip(tuned, lines.runs(tuned), strict=True)}
 
     def settled(config: Config, words: list[str]) -> list[Cell]:
         return finals.get(run_folder(config), []) if tuning.is_open(config) else [(config, words)]

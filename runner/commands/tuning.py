@@ -7,6 +7,7 @@ from rich.console import Console
 
 from distsgd.runner.commands import waiting
 from distsgd.runner.commands.options import settled
+from distsgd.runner.config import MOST_RUNS
 from distsgd.runner.configuration.typed import in_brief
 from distsgd.runner.errors import require
 from distsgd.runner.identity import method_name
@@ -16,13 +17,14 @@ from distsgd.runner.launchers.spending import spending
 from distsgd.runner.report.figures import save
 from distsgd.runner.report.searches import MOST_SEARCHES, Tried, draw_searches
 from distsgd.runner.runs.finding import read_run
-from distsgd.runner.runs.folder import run_folder
-from distsgd.runner.runs.run import ACTIVE, Run
+from distsgd.runner.runs.folder import RunFolder, run_folder
+from distsgd.runner.runs.run import ACTIVE, Run, damage
 from distsgd.runner.schema import Cell
 from distsgd.runner.tuning.lines import Lines
 from distsgd.runner.tuning.search import Search
 
 LEAVING = "You may stop this command with Ctrl-C. The jobs go on, and the same command continues from them."
+QUEUED = "when its jobs have finished, the same command goes on with the search"
 
 
 def names_of(searches: Sequence[Search]) -> list[str]:
@@ -40,6 +42,9 @@ def tune(searches: Sequence[Search], composer: Lines) -> int:
     console = Console(highlight=False)
     for search in searches:
         _check_seeds(search)
+    most = sum(search.most_trials + len(search.cells) for search in searches)
+    problem = f"these searches may take {most:,} runs, and a command can have {MOST_RUNS:,}"
+    require(most <= MOST_RUNS, "tuning", ..., problem, "lower tuning.most_rates, or use fewer seeds or settings")
     for line in _plan(searches):
         say(console, line)
     names = dict(zip(searches, names_of(searches), strict=True))
@@ -49,21 +54,22 @@ def tune(searches: Sequence[Search], composer: Lines) -> int:
     while going:
         number += 1
         lines = [search.trials() for search in going]
-        cells = composer.runs([(search.config, line) for search, own in zip(going, lines, strict=True) for line in own])
-        missing = [cell for cell in cells if cell[0].rerun or _read(cell).summary is None]
+        cells = composer.runs([(each.cells[0], line) for each, own in zip(going, lines, strict=True) for line in own])
+        settled([*map(_read, cells)])  # a job's failure is in its run's state only after SLURM has been asked
+        missing = [cell for cell in cells if cell[0].rerun or not _has_outcome(run_folder(cell[0]))]
         if missing:
             say(console, f"tuning, round {number}: {_runs(len(missing))}")
             if cells[0][0].dry_run:
                 return dry_run(missing, console)
-            status = max(status, run_to_the_end(missing, console, is_brief=True))
-        if status >= 128:  # a signal
-            return status
+            if (stopped := run_to_the_end(missing, console, is_brief=True)) >= 128:  # a signal
+                return stopped
         runs = map(_read, cells)
         ended = []
         for search, own in zip(going, lines, strict=True):
             trials = [next(runs) for _ in own]
             if problem := _problem(trials):
                 say(console, f"{names[search]}: {problem}")
+                status = max(status, int(problem != QUEUED))
             else:
                 search.record(trials)
             if not search.rates:
@@ -111,12 +117,16 @@ def _read(cell: Cell) -> Run:
     return read_run(Run(run_folder(cell[0]), "", "unknown"))
 
 
+def _has_outcome(folder: Path) -> bool:
+    return bool(RunFolder(folder).raised()) or not damage(folder)
+
+
 def _problem(trials: Sequence[Run]) -> str:
     """Say why a search cannot go on now, or return ""."""
-    if not (unfinished := [run for run in trials if run.summary is None]):
+    if not (unfinished := [run for run in trials if not _has_outcome(run.folder)]):
         return ""
     if all(run.status in ACTIVE for run in unfinished):
-        return "when its jobs have finished, the same command goes on with the search"
+        return QUEUED
     run = next(run for run in unfinished if run.status not in ACTIVE)
     return f"the search cannot go on, because {run.folder} has not finished; the same command tries it again"
 

@@ -8,13 +8,12 @@ from collections.abc import Sequence
 from dataclasses import astuple
 from pathlib import Path
 
-from distsgd.core.conf.options import options_of
 from distsgd.runner import version
+from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import identity
 from distsgd.runner.planning.memory import Footprint
-from distsgd.runner.planning.plan import ACCUMULATION
 from distsgd.runner.planning.surviving import Hazard, Outlook
-from distsgd.runner.racing.candidates import ALONE, Candidate
+from distsgd.runner.racing.candidates import Candidate
 from distsgd.runner.racing.ladder import Point
 from distsgd.runner.racing.memo import Memo
 from distsgd.runner.racing.task import Task
@@ -31,6 +30,9 @@ class KeptTrack(Track):
         subject = identity(task.config), sorted(task.typed), task.raced, hazard, gpu_bytes, version.full()
         self._memo = Memo(task.config.results_dir, subject)
         kept = self._memo.read()
+        self.versions = kept.get("versions", {})
+        if not self._is_current():
+            kept, self.versions = {}, {}
         self.folders |= kept.get("folders", {})
         self._paces: dict[str, list[float] | str] = kept.get("paces", {})  # or why the candidate cannot run
         self._footprints |= {
@@ -38,6 +40,13 @@ class KeptTrack(Track):
         }
         for key, each in kept.get("outlooks", {}).items():
             self._outlooks[key] = Outlook(**each)
+
+    def _is_current(self) -> bool:
+        """Return whether the journal is about today's versions of its methods."""
+        try:
+            return not self.changed(self.versions)
+        except ConfigError:  # a method of an earlier command is gone
+            return False
 
     def pace(self, candidate: Candidate) -> Point | None:
         if (key := kind_of(candidate)) not in self._paces:
@@ -61,17 +70,12 @@ class KeptTrack(Track):
             self.keep()
 
     def keep(self) -> None:
-        """Write down what is known of the built-in methods. A user's own may have been edited by the next time."""
-        built_in = {ALONE, ACCUMULATION, *options_of("algorithm")}
+        """Write down what is known. Why a candidate cannot run is left out, because an edit may mend that."""
+        paces = {key: pace for key, pace in self._paces.items() if not isinstance(pace, str)}
         outlooks = {key: _finite(each) for key, each in self._outlooks.items()}
         footprints = {key: astuple(each) for key, each in self._footprints.items()}
-        parts = {"folders": self.folders, "paces": self._paces, "footprints": footprints, "outlooks": outlooks}
-        self._memo.write(
-            {
-                name: {key: value for key, value in part.items() if key.partition("|")[0] in built_in}  # type: ignore[attr-defined]
-                for name, part in parts.items()
-            }
-        )
+        parts = {"folders": self.folders, "paces": paces, "footprints": footprints, "outlooks": outlooks}
+        self._memo.write({**parts, "versions": self.versions})
 
 
 def _finite(outlook: Outlook) -> dict[str, object]:

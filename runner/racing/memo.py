@@ -13,9 +13,10 @@ class Memo:
         self.file = Path(results_dir).expanduser() / ".raced" / name
 
     def read(self) -> Row:
-        return read_json(self.file) or {}
+        content = read_json(self.file) or {}
+        return content if content.pop("subject", None) == self.file.name else {}
 
     def write(self, content: Row) -> None:
         with contextlib.suppress(OSError):  # the folder may belong to another user
             self.file.parent.mkdir(parents=True, exist_ok=True)
-            write_json(self.file, content)
+            write_json(self.file, content | {"subject": self.file.name})

@@ -4,7 +4,7 @@ import contextlib
 import math
 import signal
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from functools import cached_property
 from pathlib import Path
@@ -15,7 +15,9 @@ from rich.console import Console
 
 from distsgd.runner.configuration.compose import compose_all
 from distsgd.runner.configuration.resolve import resolve
-from distsgd.runner.errors import DistsgdError, InterruptedRunError
+from distsgd.runner.configuration.same_version import require_same, version_error
+from distsgd.runner.errors import ConfigError, DistsgdError, InterruptedRunError
+from distsgd.runner.identity import identity
 from distsgd.runner.launchers.launch import Launch, Sweep, raising_on_signals
 from distsgd.runner.launchers.machines import Machines
 from distsgd.runner.launchers.planned_runs import PlannedRun
@@ -28,7 +30,7 @@ from distsgd.runner.racing.candidates import PERIOD, Candidate
 from distsgd.runner.racing.ladder import Point
 from distsgd.runner.racing.task import Task, composed
 from distsgd.runner.runs.folder import RunFolder, run_folder
-from distsgd.runner.runs.run import own_scores
+from distsgd.runner.runs.run import damage, own_scores
 from distsgd.runner.schema import Cell, Config
 from distsgd.runner.training.lessons import Lesson
 from distsgd.runner.training.simulation import Simulation
@@ -61,6 +63,7 @@ class Track:
         self._footprints: dict[str, memory.Footprint] = {}
         self._outlooks: dict[str, Outlook] = {}
         self.folders: dict[str, str] = {}  # by `Heat.key`
+        self.versions: dict[str, tuple[list[str], str]] = {}  # the line and the identity of each method's first run
         self.results: dict[Heat, Point] = {}
         self.problems: dict[Candidate, str] = {}  # why a candidate cannot run
         self.skipped: set[Heat] = set()  # for lack of time
@@ -135,6 +138,7 @@ class Track:
         if not heats:
             return
         cells = dict(zip(heats, self._cells(heats), strict=True))
+        self._require_one_version({*map(_family, heats)})
         folders = {heat: run_folder(config) for heat, (config, _) in cells.items()}
         by_folder = {folder: heat for heat, folder in folders.items()}
         self.folders |= {heat.key: str(folder) for heat, folder in folders.items()}
@@ -145,6 +149,10 @@ class Track:
             if self._collect(by_folder[folder], folder):
                 self.has_advanced = True
                 self.on_result()
+            elif (run := RunFolder(folder)).status() == "failed" and not run.raised():
+                cause = str(run.state().get("reason")).partition("\n")[0]
+                problem = f"has failed, and not through its method, so the race cannot go on: {cause}"
+                raise ConfigError(folder, ..., problem, "remove the cause, and the same command continues the race")
 
         if missing := [cells[heat] for heat in heats if not self._collect(heat, folders[heat])]:
             sweep = _QuietSweep(missing, lambda: self.left_s(share) > 0, ended)
@@ -157,12 +165,27 @@ class Track:
 
     def _cells(self, heats: Sequence[Heat]) -> list[Cell]:
         lines = [self.task.line(*heat) for heat in heats]
-        return [(resolve(config), typed) for [(config, typed)] in compose_all(lines)]
+        cells = _resolved(lines)
+        for heat, line, (config, _) in zip(heats, lines, cells, strict=True):
+            self.versions.setdefault(_family(heat), (line, identity(config)))
+        return cells
+
+    def _require_one_version(self, families: Iterable[str]) -> None:
+        """Stop if the files of the task, or of these methods, have changed since their first run."""
+        require_same(self.task.config, resolve(composed(self.task.raced)))
+        if changed := self.changed(families):
+            raise version_error(changed[0].partition("|")[0], "its code, its graph or an option file")
+
+    def changed(self, families: Iterable[str]) -> list[str]:
+        """Return those of the `versions` whose line gives another run now."""
+        known = {family: self.versions[family] for family in sorted(families)}
+        now = _resolved([line for line, _ in known.values()])
+        return [name for name, (config, _) in zip(known, now, strict=True) if identity(config) != known[name][1]]
 
     def _collect(self, heat: Heat, folder: Path, with_failure: bool = False) -> bool:
-        """Read a finished run, and return whether there is one. `with_failure`, a failed run counts as diverged."""
-        if (summary := RunFolder(folder).summary()) is None:
-            if with_failure and RunFolder(folder).status() == "failed":
+        """Read a finished run, and return whether there is one. `with_failure`, one that raised has diverged."""
+        if (summary := RunFolder(folder).summary()) is None or damage(folder):
+            if with_failure and RunFolder(folder).raised():
                 self.problems[heat.candidate] = f"failed; see `experiments logs {folder.name}`"
                 self.results[heat] = Point(heat.steps, math.inf, 0, math.inf)
             return False
@@ -176,6 +199,15 @@ class Track:
 def kind_of(candidate: Candidate) -> str:
     """Return all that describes a candidate, except its learning rate."""
     return "|".join([candidate.method, candidate.optimizer, repr(candidate.settings)])
+
+
+def _family(heat: Heat) -> str:
+    """Name the options that a run is made of. Runs of one family differ only in numbers."""
+    return f"{heat.candidate.method}|{heat.candidate.optimizer}|{heat.candidate.get('compression')}"
+
+
+def _resolved(lines: list[list[str]]) -> list[Cell]:
+    return [(resolve(config), typed) for [(config, typed)] in compose_all(lines)]
 
 
 def _pace(config: Config, bandwidth: float | None = None) -> Point:

@@ -61,8 +61,16 @@ class RunFolder:
     def error_file(self, rank: int) -> Path:
         return self.log_folder / f"rank-{rank:05d}.error.json"
 
-    def write_error(self, rank: int, text: str, traceback: str) -> None:
-        write_json(self.error_file(rank), {"rank": rank, "time": time.time(), "error": text, "traceback": traceback})
+    def write_error(self, rank: int, text: str, traceback: str, *, by_method: bool = False) -> None:
+        report = {"rank": rank, "time": time.time(), "error": text, "traceback": traceback}
+        write_json(self.error_file(rank), report | ({"by_method_of": self.path.name} if by_method else {}))
+
+    def raised(self) -> str | None:
+        """Return the error with which the method's own computation has ended this run. It would do so again."""
+        if self.status() != "failed":
+            return None
+        reports = (read_json(path) or {} for path in sorted(self.log_folder.glob("rank-*.error.json")))
+        return next((str(each["error"]) for each in reports if each.get("by_method_of") == self.path.name), None)
 
     def tracker_file(self, name: str) -> Path:
         """Return the file that says how a tracker ended."""

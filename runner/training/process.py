@@ -32,6 +32,14 @@ from distsgd.runner.training.train import train
 
 AWAITABLES = r"\w*Request|\w*Gradient|Reduction|Composed|Exchange|Receipt|Receive|coroutine"
 NOT_AWAITED = re.compile(rf"('|must be Tensor, not |of type )({AWAITABLES})\b")  # as errors name these types
+OF_SURROUNDINGS = (
+    *(OSError, MemoryError, ImportError, SyntaxError, KeyboardInterrupt, RunFailedError, DataError),
+    torch.distributed.DistError,
+)
+SAYS_SURROUNDINGS = re.compile(  # torch raises all these as RuntimeError
+    "out of memory|allocate memory|bad_alloc|ALLOC_FAILED|No space left|start new thread|DataLoader worker"
+    "|CUDA error|NCCL|gloo|Timed out|(closed|reset) by peer|[Bb]roken pipe|Socket closed"
+)
 
 
 def main_rank(folder: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> HaltedError | None:
@@ -76,7 +84,7 @@ def main_rank(folder: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> HaltedEr
     except BaseException as error:
         is_expected = isinstance(error, (RunFailedError, DataError))  # these need no traceback
         text, trace = (str(error), "") if is_expected else (describe_error(error), traceback.format_exc())
-        run.write_error(rank, text, trace)
+        run.write_error(rank, text, trace, by_method=is_by_method(error))
         _kill_loaders()
         if isinstance(error, SystemExit):
             os._exit(1)  # exit status 0 would pass for success
@@ -105,6 +113,15 @@ def describe_error(error: BaseException) -> str:
     if isinstance(error, RuntimeError | TypeError) and "BFloat16" in text:
         text += "; the model may not support autocast, so try precision=tf32"
     return text
+
+
+def is_by_method(error: BaseException | None) -> bool:
+    """Return whether the computation has raised an error, and not the machine, the network or a check of the input."""
+    chain: list[BaseException] = []
+    while error is not None and error not in chain:
+        chain.append(error)
+        error = error.__cause__ or error.__context__
+    return not any(isinstance(each, OF_SURROUNDINGS) or SAYS_SURROUNDINGS.search(str(each)) for each in chain)
 
 
 def _kill_loaders() -> None:

@@ -8,13 +8,13 @@ from distsgd.runner.config import select
 from distsgd.runner.configuration.resolve import classes_of
 from distsgd.runner.configuration.typed import key_of
 from distsgd.runner.identity import UNKNOWN
-from distsgd.runner.runs.folder import run_folder
+from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.metrics import duration
 from distsgd.runner.runs.run import Run
 from distsgd.runner.schema import Cell, Config
 from distsgd.runner.tuning.grid import Grid, nearest_on_grid
 from distsgd.runner.tuning.lines import Line
-from distsgd.runner.tuning.outcomes import COST_KEYS, Criterion, Outcome, best_of, mean_of
+from distsgd.runner.tuning.outcomes import COST_KEYS, DIVERGED, Criterion, Outcome, best_of, mean_of
 
 
 class Search:
@@ -32,6 +32,7 @@ class Search:
         start = settings.start or nearest_on_grid(select(self.config, self.key), settings.factor)
         self.grid = Grid(start, settings.factor, settings.refine, settings.most_rates)
         self.outcomes: dict[float, Outcome] = {}
+        self.errors: dict[float, str] = {}  # of the rates at which the method has raised
         self._rounds = self.grid.rounds(self.outcomes)
         self.rates = next(self._rounds)  # of this round; empty once the search has ended
 
@@ -70,10 +71,13 @@ class Search:
         return [_with(kept, [*words, f"{self.key}={rate}", f"seed={seed}"]) for rate, seed in pairs]
 
     def record(self, runs: Sequence[Run]) -> None:
-        """Take the finished runs of `trials`, in the same order, and go on to the next round."""
-        outcomes = map(self.criterion.of, runs)
+        """Take the runs of `trials` in the same order, and go on. Each has finished, or its method has raised."""
+        remaining = iter(runs)
         for rate in self.rates:
-            self.outcomes[rate] = mean_of([next(outcomes) for _ in self.seeds])
+            own = [next(remaining) for _ in self.seeds]
+            if errors := [error for run in own if (error := RunFolder(run.folder).raised())]:
+                self.errors[rate] = errors[0].partition("\n")[0]
+            self.outcomes[rate] = DIVERGED if errors else mean_of([*map(self.criterion.of, own)])
         self.rates = next(self._rounds, [])
 
     def final(self, words: Line) -> Line:
@@ -93,7 +97,16 @@ class Search:
         )
 
     def verdict(self) -> str:
-        """Say what the search has found, and what to do if that is doubtful."""
+        """Say what the search has found, at which rates the method has raised, and what to do if that is doubtful."""
+        if not self.errors:
+            return self._finding()
+        rates, error = ", ".join(f"{rate:g}" for rate in sorted(self.errors)), self.errors[min(self.errors)]
+        if len(self.errors) == len(self.outcomes):
+            remedy = "correct the method, set a smaller tuning.start, or try again with rerun=true"
+            return f"it raised an error at every rate ({rates}), so it has no final runs: {error}; {remedy}"
+        return f"{self._finding()}. It raised an error at {rates}, which counts as diverged: {error}"
+
+    def _finding(self) -> str:
         tried = f"{len(self.outcomes)} rates from {min(self.outcomes):g} to {max(self.outcomes):g}"
         if (best := self.best) is None:
             return f"all {tried} diverged, so it has no final runs; set a smaller tuning.start"

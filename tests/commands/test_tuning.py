@@ -80,3 +80,49 @@ def test_a_dry_run_writes_nothing_and_says_what_slurm_may_cost(tmp_path):
     assert "3 to 12 tuning runs" in done.stdout
     assert "14 jobs" in done.stdout
     assert not [*tmp_path.iterdir()]
+
+
+METHOD = """
+import os, signal
+from dataclasses import dataclass
+from pathlib import Path
+from distsgd import Stepwise
+
+@dataclass
+class Mine(Stepwise):
+    async def step(self, worker, s):
+        g = await worker.gradient(s.x)
+        if {when}:
+            {then}
+        s.x = await worker.all_reduce(worker.descend(s.x, g), worker.everyone)
+        s.k += 1
+"""
+MINE = "algorithm=mine:Mine problem=quadratic nodes=2 gpus_per_node=1 steps=40 lr=tune tuning.start=2"
+BLOWS_UP = "not g.norm() < 1e4"
+
+
+@pytest.mark.slow_after_first
+@pytest.mark.parametrize("launcher", ["simulated", "local"])
+def test_a_method_that_raises_has_failed_at_that_rate(tmp_path, launcher):
+    (tmp_path / "mine.py").write_text(METHOD.format(when=BLOWS_UP, then="raise FloatingPointError('exploded')"))
+    assert "raised an error at 4" in typed(tmp_path, f"{MINE} launcher={launcher}").stdout
+    before = {path: path.stat().st_mtime_ns for path in tmp_path.glob("results/runs/*/*/state.json")}
+    assert "raised an error at 4" in typed(tmp_path, f"{MINE} launcher={launcher}").stdout
+    assert before == {path: path.stat().st_mtime_ns for path in tmp_path.glob("results/runs/*/*/state.json")}
+    assert [*tmp_path.glob("results/tables/*.tex")]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("when", "then", "said"),
+    [
+        ("True", "raise KeyError('typo')", "at every rate"),
+        (BLOWS_UP, "os.kill(os.getpid(), signal.SIGKILL)", "cannot go on"),
+        (BLOWS_UP, "g.new_ones(10**15)", "cannot go on"),
+        (BLOWS_UP, "raise OSError(28, 'full')", "cannot go on"),
+    ],
+)
+def test_other_failures_choose_no_rate(tmp_path, when, then, said):
+    (tmp_path / "mine.py").write_text(METHOD.format(when=when, then=then))
+    assert said in typed(tmp_path, f"{MINE} launcher=simulated tuning.most_rates=4", status=1).stdout
+    assert not [*tmp_path.glob("results/tables/*")]

@@ -1,0 +1,60 @@
+"""The rounds of a search or a race never span two versions of the user's files."""
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from distsgd.runner import main
+from distsgd.runner.errors import ConfigError
+from distsgd.runner.racing.candidates import Candidate
+from distsgd.runner.racing.journal import KeptTrack
+from distsgd.runner.racing.task import make_task
+from distsgd.runner.racing.track import Heat
+from distsgd.runner.tuning.lines import Lines
+from distsgd.runner.tuning.search import searches_of
+
+FILES = {
+    "versioned.py": "from distsgd.algorithms.dpsgd import DPSGD\nclass Mine(DPSGD): ...\n",
+    "graph.txt": "0 1\n1 2\n2 3\n",
+    "own/algorithm/mine.yaml": "defaults: [dpsgd, _self_]\n_target_: versioned.Mine\n",
+}
+EDITS = {"versioned.py": "SCALE = 2\n", "graph.txt": "3 0\n", "own/algorithm/mine.yaml": "period: 2\n"}
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setenv("DISTSGD_CONFIG_DIR", str(tmp_path / "own"))
+    for name, text in FILES.items():
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).write_text(text)
+    yield
+    sys.modules.pop("versioned", None)
+
+
+@pytest.mark.parametrize("name", EDITS)
+def test_a_search_stops_after_an_edit(name):
+    line = "algorithm=mine topology=graph.txt problem=quadratic nodes=4 gpus_per_node=1 launcher=simulated lr=tune"
+    command = main.parse([*line.split(), "dry_run=true"])
+    [search], lines = searches_of(main.plan(command)), Lines(command.words)
+    trials = [(search.cells[0], each) for each in search.trials()]
+    assert len(lines.runs(trials)) == 3
+    Path(name).write_text(FILES[name] + EDITS[name])
+    with pytest.raises(ConfigError, match="changed while this command ran"):
+        lines.runs(trials)
+
+
+@pytest.mark.parametrize("name", ["versioned.py", "own/algorithm/mine.yaml"])
+def test_a_race_stops_after_an_edit_and_then_forgets_its_journal(name):
+    cost = "cost.seconds_per_gradient=0.1", "cost.message_bytes=1e6"
+    task = make_task(["dataset=digits", "nodes=2", "gpus_per_node=1", *cost])
+    track, candidate = KeptTrack(task, 1e3), Candidate("mine", "sgd", 0.1)
+    assert track.pace(candidate)
+    track.run([Heat(candidate, 8)], share=0)
+    assert KeptTrack(task, 1e3).folders == track.folders != {}
+    Path(name).write_text(FILES[name] + EDITS[name])
+    with pytest.raises(ConfigError, match="changed while this command ran"):
+        track.run([Heat(candidate, 16)], share=0)
+    assert KeptTrack(task, 1e3).folders == {}
