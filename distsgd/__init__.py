@@ -10,11 +10,8 @@ import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from distsgd import moved as _moved
 from distsgd.entry_points import lacking as _lacking
 from distsgd.errors import ConfigError, DistsgdError, LoopError, RunFailedError
-
-_moved.install()
 
 __all__ = ["DistributedOptimizer", "Run", "run", "runs", "simulate"]
 __all__ += ["ConfigError", "DistsgdError", "LoopError", "RunFailedError"]

@@ -50,7 +50,6 @@ MODELS = {
 }
 PRETRAINED = "distsgd.runner.pretrained.pretrained"  # it needs transformers, so it is not in this package
 FILES = {name: model.file for name, model in MODELS.items()}
-WITHOUT_TORCHVISION = {name for name, model in MODELS.items() if not model.needs_torchvision}
 __all__ = list(MODELS)
 
 

@@ -51,14 +51,6 @@ def set_dropout_generator(model: nn.Module, generator: torch.Generator | None) -
         layer.generator = generator
 
 
-def key_dropout(model: nn.Module) -> None:
-    """Replace each ``torch.nn.Dropout`` in a user's model with a `Dropout` that has the same p."""
-    for module in list(model.modules()):
-        for name, child in module._modules.items():
-            if type(child) is nn.Dropout and child.p < 1:
-                module._modules[name] = Dropout(child.p).train(child.training)
-
-
 def conv_bn_relu(
     in_channels: int, out_channels: int, kernel_size: int, stride: int = 1, groups: int = 1
 ) -> list[nn.Module]:

@@ -159,15 +159,15 @@ def bookkeeping() -> None:
     for _ in iterates(steps(count)):
         pass
     driver_s = (time.perf_counter() - start) / count
-    counted = {"rank": 0, "draw": 0, "lr": 0.05, "is_away": False}
-    worker: Any = SimpleNamespace(**counted, loss=torch.tensor(0.5), split=TimeBreakdown(), clock=TrainingClock())
+    counted = {"rank": 0, "step": 0, "lr": 0.05, "is_away": False}
+    worker: Any = SimpleNamespace(**counted, loss=torch.tensor(0.5), breakdown=TimeBreakdown(), clock=TrainingClock())
     settings: Any = {"record_every": 1, "warmup_iterations": WARM_UP, "batch_size": 16, "nodes": 2, "gpus_per_node": 1}
     with tempfile.TemporaryDirectory() as name:
-        journal = Journal(Path(name), 0, tensorboard=False)
+        journal = Journal(Path(name), 0)
         recorder = Recorder(journal, settings, worker, 100, "wall")
         start = time.perf_counter()
         for _ in range(count):
-            worker.draw += 1
+            worker.step += 1
             recorder.step()
         recorder_s = (time.perf_counter() - start) / count
         recorder.close()

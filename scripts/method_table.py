@@ -136,7 +136,7 @@ def count(option: str) -> tuple[list[dict[str, float]], dict[str, float]]:
     ]
     served: Counts = Counter()
     for server in cluster.servers:
-        served.update(counts[server.rank] | {"bytes": server.split.bytes_sent})
+        served.update(counts[server.rank] | {"bytes": server.breakdown.bytes_sent})
     return phases, mean(served, ends[-1] * WORKERS)
 
 

@@ -160,7 +160,7 @@ def _opened(configs: dict[str, Config]) -> Iterator[dict[str, OpenRun]]:
             parts = assemble(config, torch.device("cpu"))
             where = Path(folder, str(len(runs)))
             where.mkdir()
-            journal = Journal(where, dist.get_rank(), False)
+            journal = Journal(where, dist.get_rank())
             recorder = Recorder(journal, config, parts.worker, parts.iterations_per_epoch, "wall")
             parts.clock.restart()
             runs[name] = OpenRun(parts.worker, parts.algorithm, recorder)

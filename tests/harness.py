@@ -43,7 +43,7 @@ def trajectory(config: Config, steps: int | None = None) -> dict[str, Any]:
         parts.worker.leave().wait()
     parts.worker.close()
     torch.distributed.barrier()  # a run that is cut short still has receives that a slower rank must complete
-    return {"iterates": torch.stack(iterates), "bytes_sent": parts.worker.split.bytes_sent}
+    return {"iterates": torch.stack(iterates), "bytes_sent": parts.worker.breakdown.bytes_sent}
 
 
 def trajectories(configs: list[Config]) -> list[dict[str, Any]]:

@@ -120,7 +120,6 @@ class Facts:
     speeds: Sequence[float] = (1.0,)  # of the workers, relative to the slowest
     by_speed: bool = False  # the user lets slower workers take fewer steps
     is_elastic: bool = False
-    trains_embeddings: bool = True  # a released field without effect
     most_messages: int | None = field(default=None, kw_only=True)  # see `Room`
     is_nccl: bool = field(default=False, kw_only=True)  # it sends one message after the other
 

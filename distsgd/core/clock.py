@@ -184,30 +184,3 @@ def clock_for(device: torch.device, slower: float = 1.0) -> TrainingClock:
     if device.type == "cuda":
         return GpuClock(device, slower)
     return TrainingClock(partial(torch.accelerator.synchronize, device) if is_accelerator(device) else None, slower)
-
-
-class Mark:
-    """Marks a point in the device's work. Only released code uses this; see `TrainingClock.mark`."""
-
-    def __init__(self, device: torch.device) -> None:
-        self.cuda = device.type == "cuda"
-        self.set_s: float | None = None
-        self.event = torch.cuda.Event(enable_timing=True) if self.cuda else None
-
-    def set(self, *_: object) -> None:
-        if self.event is not None:
-            self.event.record()
-        self.set_s = SUSPENSIONS.awake_s()
-
-    def elapsed_s(self) -> float:
-        """Return the device's time since `set` and clear the mark. Return 0 if the mark is not set."""
-        if self.set_s is None:
-            return 0.0
-        elapsed_s = SUSPENSIONS.awake_s() - self.set_s
-        if self.event is not None:
-            end = torch.cuda.Event(enable_timing=True)
-            end.record()
-            end.synchronize()
-            elapsed_s = min(SUSPENSIONS.awake_s() - self.set_s, self.event.elapsed_time(end) / 1000)
-        self.set_s = None
-        return elapsed_s

@@ -14,7 +14,6 @@ from distsgd.algorithms.compression.encoding import Compression, Encoding, Memor
 from distsgd.algorithms.compression.pieces import Change, Kept
 from distsgd.algorithms.topology import Graph
 from distsgd.algorithms.worker import Group, Handle, LateStep, Payload, Vector, Worker
-from distsgd.core.aliases import alias
 from distsgd.core.clock import TimeBreakdown
 from distsgd.core.compressing import EarlyChange, Since, compressed_mean, overwrite
 from distsgd.core.handles import Composed, then
@@ -71,10 +70,8 @@ class Member(ABC):
     batch_queue: BatchQueue | None  # None if all workers get equal shares
     clock: Clock
 
-    counters: ClassVar[tuple[str, ...]]  # the attributes that a checkpoint stores
+    counters: ClassVar[tuple[str, ...]]  # the attributes that a checkpoint stores, beside `step`
     absent: ClassVar[Collection[int]] = ()
-    claims, draw, split, left_out = map(alias, ("batch_queue", "step", "breakdown", "error_feedback"))  # as released
-    meet = alias("form_group")
 
     def __post_init__(self) -> None:
         self.size = len(self.everyone.ranks)
@@ -118,7 +115,7 @@ class Member(ABC):
         feedback = {of: dict(memory) for of, memory in self.error_feedback.items()}
         return {
             "state": state,
-            "counters": {name: getattr(self, name) for name in self.counters},
+            "counters": {"draw": self.step} | {name: getattr(self, name) for name in self.counters},
             "optimizer": None if self.optimizer is None else self.optimizer.state_dict(),
             "buffers": self.buffers(),
             "split": self.breakdown.state(),
@@ -129,7 +126,7 @@ class Member(ABC):
         """Resume from a saved state. Call this before the algorithm starts."""
         self.saved = saved
         for name, value in saved["counters"].items():
-            setattr(self, name, value)
+            setattr(self, "step" if name == "draw" else name, value)
         if self.optimizer is not None:
             self.optimizer.load_state_dict(saved["optimizer"])
         self.set_buffers(saved["buffers"])

@@ -14,9 +14,7 @@ Losses = list[tuple[Tensor, float]]  # the script's own tensors, with their weig
 class Attempt:
     """One try at a step. It is given up if the step has to begin again."""
 
-    begun_s: float  # released, like `busy_s`. The timer replaces both
     owed: list[Batch]  # before it took some of that
-    busy_s: float = 0.0
     checked_means: int | None = None  # a script may call backward again once it is complete
     calls: int = 0  # of `share`
     samples: int = 0  # of all machines

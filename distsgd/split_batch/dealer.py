@@ -101,9 +101,9 @@ class Agreed:
 class Dealer:
     """One machine's knowledge of that. Nothing here communicates."""
 
-    def __init__(self, stepper: Stepper, terms: StepOptions, settings: Settings, chooser: Chooser | None) -> None:
+    def __init__(self, stepper: Stepper, options: StepOptions, settings: Settings, chooser: Chooser | None) -> None:
         self.stepper = stepper
-        self.options = options = terms  # the released name
+        self.options = options
         self.settings = settings
         self.chooser = chooser
         self.agreed = Agreed()

@@ -52,12 +52,12 @@ class Split:
     def __init__(
         self,
         loop: ElasticLoop,
-        terms: StepOptions,
+        options: StepOptions,
         settings: Settings,
         chooser: Chooser | None,
         report: Callable[..., None],
     ) -> None:
-        self.options = options = terms  # the released name
+        self.options = options
         self.dealer = dealer = Dealer(loop.stepper, options, settings, chooser)
         self.orders = Orders(loop, dealer)
         self._loop = loop
@@ -261,7 +261,7 @@ class Split:
         If a pass `was_read` ahead for other members, the script computes the wrong samples, so they come again.
         """
         if self._attempt is None:
-            self._attempt = Attempt(0.0, [*self.dealer.agreed.debts.owed], timer=Timer(self._worker))
+            self._attempt = Attempt([*self.dealer.agreed.debts.owed], timer=Timer(self._worker))
             self._closer.forget()
             with plain_arithmetic(self._stepper.flat.device):
                 self._worker.late.begin_step()

@@ -14,7 +14,6 @@ include_patterns = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "DESIGN.md",
 # Sphinx walks every folder that is not excluded, and follows symlinks.
 exclude_patterns = [path.name for path in ROOT.glob("*/") if path.name not in ("docs", "results", "scripts")]
 exclude_patterns += ["results/runs", "results/reports", "results/figures", "results/trackio", "**/.*"]
-exclude_patterns += ["results/fidelity.md"]  # a symlink to another page
 
 myst_heading_anchors = 6
 suppress_warnings = ["myst.header"]  # a git host lets a page skip a heading level

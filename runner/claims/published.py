@@ -22,7 +22,6 @@ from distsgd.runner.studies.study_runs import deviation_notes, runs_of
 
 Row = dict[str, str]  # of a file in results/published
 Result = tuple[str, str]  # the measured value, and its difference from the published one
-Prediction = tuple[float, str]  # a value, and its text
 NONE = "–"
 COLUMNS = ("what", "published", "measured", "difference", "source")
 DATASETS = {"CIFAR-10": "cifar10", "ImageNet": "imagenet"}

@@ -24,7 +24,7 @@ TIMED_OUT = 124  # the exit status of timeout(1)
 def wait(runs: Sequence[Run], queue: Mapping[Path, Job], timeout_s: float | None) -> int:
     """Wait until no run can still be queued or running, and return the command's exit status."""
     started = asked_slurm = time.monotonic()
-    with _bars() if sys.stdout.isatty() else contextlib.nullcontext(Lines()) as view:
+    with _bars() if sys.stdout.isatty() else contextlib.nullcontext(View()) as view:
         while True:
             rows = describe(runs, queue)
             view.show(rows)
@@ -63,9 +63,6 @@ class View:
 
     def _report(self, row: Row) -> None:
         print(f"{time.strftime('%H:%M:%S')}  {row['identity']}  {row['run']}: {words(row)}", flush=True)
-
-
-Lines = View  # the plain view prints lines
 
 
 class Bars(View):

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, cast
 from distsgd.core.conf import names
 from distsgd.core.conf.build import build
 from distsgd.core.conf.options import RUNNER_KEYS
-from distsgd.core.survival import methods_in, steps_in_place  # noqa: F401 - released here
 from distsgd.runner.corrections import method_as_begun
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.schedules import Span

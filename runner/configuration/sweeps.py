@@ -230,11 +230,6 @@ def to_composed(merged: DictConfig, choices: dict[str, str | None], overrides: l
     return plain(merged, choices)
 
 
-def cell_of(composed: DictConfig, choices: dict[str, str | None], overrides: list[str]) -> ComposedCell:
-    """Convert Hydra's result to a checked cell."""
-    return checked(to_composed(composed, choices, overrides), overrides), overrides
-
-
 def refuse_empty(overrides: Sequence[Override]) -> None:
     for each in overrides:
         if each.is_sweep_override() and next(each.sweep_string_iterator(), None) is None:

@@ -60,13 +60,8 @@ def unless_published(parts: Iterable[object], *published: str) -> str | None:
     return None if fingerprint in published else fingerprint
 
 
-def of_images(listing: Listing) -> str:
-    """Hash the names of all images and the content of a sample. Refuse a damaged image in that sample."""
-    return examined(listing)[0]
-
-
 def examined(listing: Listing) -> tuple[str, Findings]:
-    """Return the fingerprint of `of_images`, and what its sample showed."""
+    """Hash the names of all images and the content of a sample. Also return what that sample showed."""
     paths = listing.some(MOST_FILES)
     contents = of_files(paths, MOST_BYTES // len(paths))
     return of_listing(listing, contents), try_some(paths)
@@ -78,8 +73,3 @@ def of_listing(listing: Listing, contents: object) -> str:
     for images in (listing.train, listing.val):
         parts += [hashlib.sha256(images.names.tobytes()).hexdigest(), np.bincount(images.labels).tolist()]
     return of_content(*parts, contents)
-
-
-def of_published(published: str, paths: Iterable[Path]) -> str | None:
-    """Hash the files, but return None if their fingerprint is `published`."""
-    return unless_published(of_files(paths), published)

@@ -22,7 +22,7 @@ from distsgd.runner.errors import InterruptedRunError, RunFailedError
 from distsgd.runner.launchers import fork_server
 from distsgd.runner.launchers.failures import error_of, first_failure
 from distsgd.runner.launchers.ports import torch_store
-from distsgd.runner.launchers.rendezvous import meet, store_kept, wait_for_node_0
+from distsgd.runner.launchers.rendezvous import wait_for_node_0
 from distsgd.runner.launchers.supervisor import supervise
 from distsgd.runner.machine.sockets import make_room
 from distsgd.runner.runs import tracking
@@ -67,10 +67,6 @@ def launch(folder: Path, config: Config) -> None:
             wait_for_node_0(folder, config)
         launch_workers(folder, config)
         tracking.catch_up(config, folder)  # no worker is sure to live long enough to feed a tracker
-    elif config.launcher.rendezvous:  # for released callers, whose machines share the folder. Commands use machines.py
-        meet(folder, config)
-        with store_kept(folder, config):
-            launch_ranks(folder, config, config.launcher.rendezvous)
     else:
         launch_ranks(folder, config)
 

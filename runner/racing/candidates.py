@@ -116,8 +116,8 @@ def field(alone: Candidate, sync_steps: float, longest: int, uneven: bool, most_
     return [*dict.fromkeys([*first, *accumulating, *periodic(16)])]
 
 
-def variations(candidate: Candidate, longest: int, has_failures: bool = False) -> Iterator[Candidate]:
-    """Yield the candidate with one setting changed at a time. `has_failures` is a released argument without effect."""
+def variations(candidate: Candidate, longest: int) -> Iterator[Candidate]:
+    """Yield the candidate with one setting changed at a time."""
     yield candidate.times_lr(2)
     if momentum := candidate.get(MOMENTUM):
         yield candidate.but({MOMENTUM: round((1 + momentum) / 2, 2)})

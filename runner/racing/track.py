@@ -74,10 +74,6 @@ class Track:
         """Return the seconds until this share of the time is used."""
         return self.begun_s + share * self.seconds - time.monotonic()
 
-    def share_the_rest(self) -> None:
-        """Count shares of the time from now on. The deadline stays."""
-        self.begun_s, self.seconds = time.monotonic(), self.left_s()
-
     def pace(self, candidate: Candidate) -> Point | None:
         """Return the time and the bytes of one step, without training. Return None if the candidate cannot run."""
         try:

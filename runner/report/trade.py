@@ -46,11 +46,6 @@ def ends_of(frame: Frame, keys: Sequence[str], spent: str, value: str, scale: fl
     return ends
 
 
-def draw_ends(frame: Frame, keys: Sequence[str], value: str, scale: float, texts: tuple[str, str], x: str) -> "Figure":
-    """Like `draw_fronts`, for one panel. `texts` is (title, y label)."""
-    return draw_fronts(Sheet(frame, [*keys]), Quantity(value, *texts, scale), x)
-
-
 def draw_fronts(sheet: Sheet, quantity: Quantity, x: str) -> "Figure":
     """Draw each run's final score against its total cost, and connect the Pareto front of each panel."""
     frame = frame_of([*map(as_trained, records(sheet.frame))])

@@ -121,10 +121,6 @@ class Evaluator:
             return NOT_SCORED
         return self.problem.evaluate(x, self.scored.held_out(part, parts))
 
-    def mean_over_workers(self, x: Tensor, there: Sequence[int] | None = None) -> Tensor:
-        """Return the float64 mean of `x` over the workers listed in `there`, or over all."""
-        return Everyone(self.mesh, None if there is None else self.mesh.worker not in there).exact_mean(x)
-
     def _set_mean_buffers(self, peers: Everyone | PresentPeers, mean: Tensor) -> None:
         buffers = self.problem.buffers()
         if not buffers:

@@ -1,7 +1,6 @@
 """Records a run: rows for the steps of each worker, a row for each evaluation, and totals."""
 
 import math
-from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Protocol
@@ -13,7 +12,6 @@ from distsgd.runner.runs.divergence import has_diverged
 from distsgd.runner.runs.files import Row, RowWriter, finite, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.stopping import Progress
-from distsgd.runner.runs.tracking import tracked_by
 from distsgd.runner.schema import Config
 from distsgd.runner.training.history import History
 
@@ -29,8 +27,8 @@ class Recorded(Protocol):
     """What a recorder reads from a real, virtual or replayed worker."""
 
     rank: int
-    draw: int
-    split: TimeBreakdown
+    step: int
+    breakdown: TimeBreakdown
     is_away: bool
     clock: Any  # it has `now()` and `suspended_s`
 
@@ -47,18 +45,13 @@ class Journal:
     A worker that may fail and return (`goes_on`) keeps its earlier rows, and does not own the evaluations.
     """
 
-    def __init__(
-        self, folder: Path, process: int, tensorboard: bool = False, saved: Row | None = None, goes_on: bool = False
-    ) -> None:
+    def __init__(self, folder: Path, process: int, saved: Row | None = None, goes_on: bool = False) -> None:
         kept = saved or {"rows": 0, "evaluations": 0}
         self.rows = RowWriter(RunFolder(folder).rows_file(process), kept=kept["rows"], goes_on=goes_on)
         self.evaluations: RowWriter | History | None = None
         if process == 0 and not goes_on:
             self.evaluations = RowWriter(RunFolder(folder).evaluations_file, flush_s=0.0, kept=kept["evaluations"])
         self.evaluating_file = RunFolder(folder).evaluating_file
-        self.tracking = ExitStack()
-        if tensorboard and process == 0:  # for released code; runs use `tracked`
-            self.tracking.enter_context(tracked_by("tensorboard", folder))
 
     def state(self, step: int) -> Row:
         evaluations = 0 if self.evaluations is None else self.evaluations.size()
@@ -82,7 +75,6 @@ class Journal:
         self.rows.close()
         if self.evaluations is not None:
             self.evaluations.close()
-        self.tracking.close()
 
 
 class Recorder:
@@ -141,7 +133,7 @@ class Recorder:
 
     def step(self) -> None:
         """Record a step. Call this whenever the algorithm yields. On a GPU, only a row makes the host wait."""
-        draw = self.worker.draw
+        draw = self.worker.step
         ends_warm_up = self.warm_s is None and draw >= self.warm_at
         self.is_behind = self.skips_steps and draw < self.next_draw and not ends_warm_up
         if not self.is_behind:
@@ -153,7 +145,7 @@ class Recorder:
             self._read_clock()
 
     def _read_clock(self) -> None:
-        draw, split, self.is_behind = self.worker.draw, self.worker.split, False
+        draw, split, self.is_behind = self.worker.step, self.worker.breakdown, False
         self.end_s, self.wait_s, self.data_s = self.worker.clock.now(), split.wait_s, split.data_s
         if self.worker.is_away:
             return
@@ -183,12 +175,12 @@ class Recorder:
         self.journal.row(row)
 
     def _position(self, draw: int | None) -> Row:
-        step = self.worker.draw if draw is None else draw
+        step = self.worker.step if draw is None else draw
         return {"step": step, "epoch": step / self.per_epoch, "samples": step * self.global_batch_size}
 
     def _counters(self) -> dict[str, float]:
         compute_s = self.end_s - self.wait_s - self.data_s
-        bytes_sent = self.worker.split.bytes_sent
+        bytes_sent = self.worker.breakdown.bytes_sent
         return {"compute_s": compute_s, "wait_s": self.wait_s, "data_s": self.data_s, "bytes_sent": bytes_sent}
 
     def evaluating(self, draw: int | None = None) -> None:
@@ -232,4 +224,4 @@ class Recorder:
 
     def close(self) -> None:
         if self.end_s > self.recorded_s:  # steps since the last row, or messages collected at the end
-            self._write(self.worker.draw)
+            self._write(self.worker.step)

@@ -42,7 +42,7 @@ class Trial:
         self.staleness = {step: Counter[int]() for step in marks}  # the histogram up to each of these steps
 
         def record(worker: VirtualWorker, _: object) -> None:
-            own, split = rows[worker.rank], worker.split
+            own, split = rows[worker.rank], worker.breakdown
             own.append((engine.now, split.wait_s, split.bytes_sent, network.backlog_s(worker.rank, engine.now)))
             if split.staleness and len(own) - 1 in self.staleness:
                 self.staleness[len(own) - 1].update(split.staleness)
@@ -104,22 +104,22 @@ class Replayed:
     is_away, loss, lr, suspended_s = False, None, 1.0, 0.0
 
     def __init__(self, pace: Pace, rank: int) -> None:
-        self.pace, self.rank, self.draw = pace, rank, 0
-        self.split, self.clock, self.now_s = TimeBreakdown(), self, 0.0
+        self.pace, self.rank, self.step = pace, rank, 0
+        self.breakdown, self.clock, self.now_s = TimeBreakdown(), self, 0.0
 
     def now(self) -> float:
         return self.now_s
 
     def play(self, recorder: Recorder) -> None:
         """Visit only the steps that the recorder needs."""
-        while self.draw < self.pace.length:
-            self.draw = min(self.pace.length, recorder.next_draw)
+        while self.step < self.pace.length:
+            self.step = min(self.pace.length, recorder.next_draw)
             if recorder.warm_s is None:
-                self.draw = min(self.draw, max(recorder.warm_at, 1))
-            self.now_s, self.split.wait_s, self.split.bytes_sent = self.pace.at(self.rank, self.draw)
+                self.step = min(self.step, max(recorder.warm_at, 1))
+            self.now_s, self.breakdown.wait_s, self.breakdown.bytes_sent = self.pace.at(self.rank, self.step)
             recorder.step()
         if (final := self.pace.after(self.rank)) is not None:
-            self.now_s, self.split.wait_s, self.split.bytes_sent = final
+            self.now_s, self.breakdown.wait_s, self.breakdown.bytes_sent = final
             recorder.step()
 
 

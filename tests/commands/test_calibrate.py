@@ -18,7 +18,6 @@ from distsgd.runner.cluster.links import Link, Network
 from distsgd.runner.commands import calibrate
 from distsgd.runner.experiments import app
 
-SCRIPTS = Path(__file__).parents[2] / "scripts"
 RUN = ("algorithm=sgp", "nodes=2", "model.hidden=[16]", "batch_size=8")
 
 
@@ -67,9 +66,9 @@ def test_a_simulated_run_takes_what_is_written(tmp_path: Path, monkeypatch: pyte
         done = type_in(*words, cwd=tmp_path)
         assert (module, done.status) == ("main", 0), done.stdout + done.stderr
 
-    earlier_name = [sys.executable, str(SCRIPTS / "calibrate.py"), "mine", "algorithm=allreduce", *RUN[1:]]
+    command = [sys.executable, "-m", "distsgd.runner.experiments", "calibrate", "mine", "algorithm=allreduce"]
     done = subprocess.run(
-        [*earlier_name, "--rounds", "2", "--iterations", "9"],
+        [*command, *RUN[1:], "--steps", "18"],
         cwd=tmp_path,
         env=environment(),
         capture_output=True,

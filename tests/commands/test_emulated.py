@@ -156,8 +156,8 @@ from distsgd.core.member import Member
 
 def next_batch(self, original=Member.next_batch):
     batch = original(self)
-    if self.rank in RANKS and self.draw in TIMES:
-        self.clock.restart(TIMES[self.draw])
+    if self.rank in RANKS and self.step in TIMES:
+        self.clock.restart(TIMES[self.step])
     Net.worker = self
     return batch
 
@@ -172,7 +172,7 @@ class Net(nn.Linear):
     def forward(self, x):
         if self.training and self.worker is not None:
             with open(f"{FOLDER}/gradients-{self.worker.rank}", "a") as file:
-                print(self.worker.draw, file=file)
+                print(self.worker.step, file=file)
         return super().forward(x.flatten(1))
 """
 

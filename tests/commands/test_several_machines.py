@@ -1,8 +1,6 @@
 """One run can span several machines without a scheduler. Two launchers on this machine stand in for them."""
 
 import signal
-import socket
-import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -10,8 +8,6 @@ from typing import Any
 import pytest
 from commandline import SMALL, Done, content, finish, rows, start, the_run, type_in, until
 from networks.reserved_port import reserved_port
-
-from distsgd.runner.launchers.rendezvous import store_kept
 
 pytestmark = pytest.mark.multiproc
 
@@ -46,33 +42,6 @@ def test_they_make_one_run(both: tuple[Path, list[Done]]) -> None:
     assert content(run / "summary.json")["workers"] == 2
     assert "(mean model)" in node_0.lines[-1]
     assert f"node 1 has finished  {run.relative_to(folder)}" in node_1.lines[-1]
-
-
-def test_node_0_keeps_the_store_until_the_others_have_left_it(tmp_path: Path) -> None:
-    port = reserved_port()
-
-    def node(rank: int) -> Any:
-        launcher = {"rendezvous": f"127.0.0.1:{port}", "node_rank": rank}
-        return store_kept(tmp_path, {"nodes": 2, "launcher": launcher})  # type: ignore[typeddict-item]
-
-    def is_there() -> bool:
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", port)) == 0
-
-    def run_node_0() -> None:
-        with node(0):
-            pass
-
-    (tmp_path / "log").mkdir()
-    first = threading.Thread(target=run_node_0)
-    with node(1):
-        first.start()
-        until(is_there, "the store is there")
-        first.join(1)
-        assert first.is_alive()
-        assert is_there()
-    first.join()
-    assert not is_there()
 
 
 @pytest.mark.slow

@@ -28,7 +28,7 @@ class ByStep(Attendance):
     """Makes workers leave and return at fixed steps, so that both runtimes see the same absences."""
 
     def _is_gone(self, rank):
-        return any(since <= self._member.draw < until for since, until in ABSENCES.get(rank, ()))
+        return any(since <= self._member.step < until for since, until in ABSENCES.get(rank, ()))
 
 
 def typed_for(option):

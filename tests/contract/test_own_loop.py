@@ -99,7 +99,7 @@ def compare(config, options):
         # Two numbers have only one sum. The mean of more depends on the order.
         torch.testing.assert_close(final, mean / config.ranks, rtol=0, atol=0 if config.ranks == 2 else 1e-6)
         headers = steps_ahead(parts.algorithm) * HEADER_BYTES * STEPS * (config.ranks - 1)
-        assert sent == parts.worker.split.bytes_sent + headers or config.gpus_per_worker > 1
+        assert sent == parts.worker.breakdown.bytes_sent + headers or config.gpus_per_worker > 1
 
 
 def check(option, nodes, *overrides, **options):

@@ -7,7 +7,7 @@ import pytest
 import torch
 from harness import SMALL, configure, run_processes
 
-from distsgd.core.clock import Mark, TrainingClock
+from distsgd.core.clock import TrainingClock
 from distsgd.runner.schema import Config
 from distsgd.runner.training.components import assemble
 
@@ -47,15 +47,6 @@ def test_the_device_is_waited_for_before_the_clock_is_read(fake: FakeTime) -> No
     assert clock.now() == 1
 
 
-def test_a_mark_tells_once_how_long_ago_it_was_set(fake: FakeTime) -> None:
-    mark = Mark(torch.device("cpu"))
-    assert mark.elapsed_s() == 0
-    mark.set()
-    fake.now += 4
-    assert mark.elapsed_s() == 4
-    assert mark.elapsed_s() == 0
-
-
 NAP_S = 0.2
 
 
@@ -87,7 +78,7 @@ def with_a_sleeper(config: Config, steps: int, where: str) -> dict[str, Any]:
     for _ in range(steps):
         next(iterates)
     worker.close()
-    return {"wait_s": worker.split.wait_s, "data_s": worker.split.data_s, "ages": ages}
+    return {"wait_s": worker.breakdown.wait_s, "data_s": worker.breakdown.data_s, "ages": ages}
 
 
 @pytest.mark.multiproc

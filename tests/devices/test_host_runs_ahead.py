@@ -47,7 +47,7 @@ def host_work(machine, config, few_places):
 
     def stepped(worker, x):
         assert x.device == GPU
-        if worker.draw <= STEPS // 2:
+        if worker.step <= STEPS // 2:
             at_half[:] = [host.counts()]
 
     with (

@@ -146,9 +146,9 @@ class Audit:
             "applied": self.applied,
             "pushed": len(models),
             "pushed_sum": sum(models) if models and self.merges else 0,
-            "merged": sum(self.worker.split.staleness.values()),
+            "merged": sum(self.worker.breakdown.staleness.values()),
             "merged_sum": sum(self.inboxes) if self.inboxes else 0,
-            "oldest": min(self.worker.split.staleness, default=0),
+            "oldest": min(self.worker.breakdown.staleness, default=0),
             "version": getattr(self.worker.state, "version", 0),
         }
 

@@ -247,7 +247,7 @@ def test_processes_and_simulator_agree(name, shape):
         else:
             assert torch.equal(iterates[process], real["iterates"])
         worker = simulation.cluster.workers[process // simulation.gpus_per_worker]
-        assert worker.split.bytes_sent == real["bytes_sent"]
+        assert worker.breakdown.bytes_sent == real["bytes_sent"]
 
 
 def test_top_k_that_keeps_everything_equals_no_compression():
@@ -286,7 +286,7 @@ def test_compressed_streaming_diloco_with_one_fragment_and_no_delay_is_diloco():
         typed = (*TASK, "launcher=simulated", "launcher.threads=1", "cluster=laptop", f"compression={name}")
         one, other = (Simulation(configure(*typed, *method), CPU) for method in (diloco, streaming))
         assert torch.equal(simulated(one), simulated(other))
-        assert one.cluster.workers[0].split.bytes_sent == other.cluster.workers[0].split.bytes_sent
+        assert one.cluster.workers[0].breakdown.bytes_sent == other.cluster.workers[0].breakdown.bytes_sent
 
 
 @pytest.mark.parametrize(
@@ -328,8 +328,8 @@ def test_timing_only_runs_send_as_many_bytes_as_training_runs(name):
     timed = Simulation(configure(*typed, *steps, "nodes=3"), CPU)
     timed.run(lambda worker, x: None)
     of_training, of_time = (each.cluster.workers[0] for each in (trained, timed))
-    assert of_time.draw == of_training.draw
-    assert of_time.split.bytes_sent == pytest.approx(of_training.split.bytes_sent, rel=0.01)
+    assert of_time.step == of_training.step
+    assert of_time.breakdown.bytes_sent == pytest.approx(of_training.breakdown.bytes_sent, rel=0.01)
 
 
 LOSSY = "launcher=simulated cluster.inter.loss=0.1"

@@ -216,5 +216,7 @@ def test_every_synchronous_method_agrees(method, shape):
         assert torch.equal(iterates, real)
     else:
         assert relative(iterates, real) <= 1e-9
-    sent = [worker.split.bytes_sent for worker in simulation.cluster.workers for _ in range(simulation.gpus_per_worker)]
+    sent = [
+        worker.breakdown.bytes_sent for worker in simulation.cluster.workers for _ in range(simulation.gpus_per_worker)
+    ]
     assert sent == [worker["bytes_sent"] for worker in workers]

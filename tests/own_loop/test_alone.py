@@ -22,8 +22,7 @@ def process():
     handlers = [signal.getsignal(each) for each in signal.valid_signals()]
     loaders = yaml.SafeLoader, yaml.Loader, yaml.resolver.Resolver, getattr(yaml, "CSafeLoader", yaml.SafeLoader)
     resolvers = [{key: [*value] for key, value in each.yaml_implicit_resolvers.items()} for each in loaders]
-    finders = [each for each in sys.meta_path if type(each).__module__ != "distsgd.moved"]  # it knows only our names
-    return finders, [*sys.path], dict(os.environ), handlers, resolvers
+    return [*sys.meta_path], [*sys.path], dict(os.environ), handlers, resolvers
 
 def train(wrap):
     model = copy.deepcopy(first)

@@ -19,7 +19,7 @@ from distsgd.split_batch.cutting.activations import release
 from distsgd.split_batch.cutting.gradient_check import Measured, best_way
 from distsgd.split_batch.cutting.looks import Looks
 from distsgd.split_batch.cutting.loss_graph import by_its_graph
-from distsgd.split_batch.cutting.losses import by_trying, tokens_of, weights_by_way
+from distsgd.split_batch.cutting.losses import fitting, tokens_of, weights_by_way
 from distsgd.split_batch.options import Cutting, Loss
 
 
@@ -69,7 +69,9 @@ def test_both_ways_find_the_rule(task, expected, loss):
         return loss(model(batch["words"]), batch["labels"])
 
     assert by_its_graph(loss_of(batch), batch, 6) == expected
-    assert by_trying(lambda each: loss_of(each).item(), batch, parts, [2, 4]) == expected
+    whole, *of_parts = (loss_of(each).item() for each in (batch, *parts))
+    ways = fitting(weights_by_way(batch, parts, [2, 4]), whole, of_parts, False)
+    assert next(iter(ways), Cutting(Loss.JOINT)) == expected
 
 
 def test_a_scripts_own_padding_is_found(task):

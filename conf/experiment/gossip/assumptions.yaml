@@ -3,7 +3,7 @@ source: not in the paper; claims jin-small and jin-large are also shown under ea
 notes:
   - This repeats gossip/error_against_time with one change at a time. (1) The all-reduce overlaps with the backward
     pass, which methods that send models cannot do. (2) Links have gloo's measured efficiency
-    (results/link_efficiency.txt). (3) One worker sleeps 0 to 0.3 s after each gradient, as in the authors' code.
+    (results/simulator/link_efficiency.txt). (3) One worker sleeps 0 to 0.3 s after each gradient, as in the authors' code.
   - Changes 2 and 3 were trained only with cost=resnet50_v100.
   - A model is evaluated when the slowest worker reaches the evaluation step. A sleeping worker therefore also delays
     the reported times of asynchronous methods.

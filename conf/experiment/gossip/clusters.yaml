@@ -2,7 +2,7 @@ title: Contention, lagging and failing processors under other assumptions about 
 source: not in the paper; claims jin-server and jin-failures are also shown under each assumption
 notes:
   - The cluster 10gbe_gloo uses the link efficiency that gloo reached at 0.5 and 1 Gbit/s on 2 and 4 hosts
-    (results/link_efficiency.txt). Only all-reduce can overlap communication with the backward pass.
+    (results/simulator/link_efficiency.txt). Only all-reduce can overlap communication with the backward pass.
   - The cluster cloud_10g models NCCL over TCP, with one ring through all GPUs.
 table: {by: [method, nodes, cost, cluster, failures, settings], values: [iteration_time_s, wait_share]}
 common:

@@ -2,7 +2,7 @@ title: Time per iteration under assumptions about the cluster
 source: not in the paper; claims hier-k2, hier-k1-s and hier-kavg are also shown under each assumption
 notes:
   - The cluster 10gbe_gloo uses the link efficiency that gloo reached at 0.5 and 1 Gbit/s on 2 and 4 hosts
-    (results/link_efficiency.txt). The GPU that sleeps 0 to 0.3 s after each gradient comes from the code of Jin et al.
+    (results/simulator/link_efficiency.txt). The GPU that sleeps 0 to 0.3 s after each gradient comes from the code of Jin et al.
     2016. We do not know how gradient times varied in this paper. These methods send models, so they cannot overlap
     communication with the backward pass.
   - The cluster cloud_10g models NCCL over TCP, with one ring through all GPUs.

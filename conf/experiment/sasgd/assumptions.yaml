@@ -2,7 +2,7 @@ title: Epoch time under other assumptions about the cluster
 source: not in the paper; claims sasgd-amortise and sasgd-better are also shown under each assumption
 notes:
   - The cluster 10gbe_gloo uses the link efficiency that gloo reached at 0.5 and 1 Gbit/s on 2 and 4 hosts
-    (results/link_efficiency.txt). We do not know how gradient times varied in the paper; we chose a lognormal
+    (results/simulator/link_efficiency.txt). We do not know how gradient times varied in the paper; we chose a lognormal
     distribution with sigma 0.1.
   - The cluster cloud_10g models NCCL over TCP, with one ring through all GPUs.
 table: {by: [method, cluster, settings], values: [epoch_time_s, compute_share, wait_share]}

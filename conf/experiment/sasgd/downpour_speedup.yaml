@@ -4,7 +4,7 @@ notes:
   - The setting is that of sasgd/accuracy. Link efficiency does not affect SGD on one learner, but varying gradient
     times do.
   - The cluster 10gbe_gloo uses the link efficiency that gloo reached at 0.5 and 1 Gbit/s on 2 and 4 hosts
-    (results/link_efficiency.txt).
+    (results/simulator/link_efficiency.txt).
   - The cluster cloud_10g models NCCL over TCP, with one ring through all GPUs.
 table: {by: [method, workers, cluster, settings], values: [top1, time_to_target_s, training_time_s, staleness_mean]}
 target: 0.8

@@ -3,7 +3,7 @@ source: not in the paper; claims sgp-speed, sgp-scaling and sgp-latency are also
 notes:
   - None of these assumptions is the paper's actual system, so they do not count in the verdicts.
   - The cluster 10gbe_gloo uses the link efficiency that gloo reached at 0.5 and 1 Gbit/s on 2 and 4 hosts
-    (results/link_efficiency.txt). The GPU that sleeps 0 to 0.3 s after each gradient comes from the code of Jin et al.
+    (results/simulator/link_efficiency.txt). The GPU that sleeps 0 to 0.3 s after each gradient comes from the code of Jin et al.
     2016. We do not know how gradient times varied in this paper.
   - When the all-reduce overlaps with the backward pass, each bucket of gradients travels around the whole ring, so a
     latency of 5 ms costs more.

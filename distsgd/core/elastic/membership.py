@@ -5,7 +5,6 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from typing import Any, NamedTuple, TypeVar
 
-from distsgd.core.aliases import alias
 from distsgd.core.elastic import timing
 from distsgd.core.elastic.activity import Activity, Stage
 from distsgd.core.elastic.connections import Key, Peer
@@ -44,8 +43,6 @@ class Membership(Roster):
     It is connected to its counterparts in the other workers, and excludes a whole worker if its counterpart is silent.
     If the worker `has_one_link`, its later processes have a `Replica` instead.
     """
-
-    seat = alias("settings")
 
     def __init__(self, seat: PeerSettings) -> None:
         super().__init__(seat)

@@ -42,10 +42,6 @@ class PeerSettings(NamedTuple):
     def title(self) -> str:
         return f"{'rank' if self.seats is None else 'machine'} {self.rank}"
 
-    @property
-    def board(self) -> Rendezvous:  # the released name
-        return self.rendezvous
-
     def rank_is_taken(self, record: Row) -> ConfigError:
         problem = f"process {record['pid']} on {record['machine']} already has this rank in {self.rendezvous}"
         remedy = "give each worker its own rank and each training its folder, or end that process"

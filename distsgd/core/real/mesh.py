@@ -8,7 +8,6 @@ import torch.distributed as dist
 from torch import Tensor
 
 from distsgd.algorithms.worker import Group
-from distsgd.core.aliases import alias
 from distsgd.core.real.store import default_store
 
 NO_TIMEOUT = timedelta(days=365)
@@ -21,7 +20,6 @@ class Mesh:
     """
 
     neighbours: dist.ProcessGroup | None = None  # carries the exchanges; None is the default group
-    lane = alias("local_rank")
 
     def __init__(
         self,

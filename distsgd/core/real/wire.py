@@ -11,7 +11,6 @@ from torch import Tensor
 from distsgd.algorithms.compression.pieces import Rows, pieces_on
 from distsgd.algorithms.worker import Vector
 from distsgd.core.accounting import all_gather_bytes
-from distsgd.core.aliases import alias
 from distsgd.core.clock import TimeBreakdown, TrainingClock
 from distsgd.core.real.mesh import Mesh
 from distsgd.core.staging import from_host
@@ -35,7 +34,6 @@ class Share(NamedTuple):
 
 
 class Wire:
-    split = alias("breakdown")
     counts_inside = True  # whether bytes between the processes of this worker count as sent
 
     def __init__(

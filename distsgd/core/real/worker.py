@@ -61,7 +61,7 @@ class RealWorker(Member):
     """
 
     clock: TrainingClock
-    counters = ("draw", "exchanges")
+    counters = ("exchanges",)
 
     def __init__(
         self,

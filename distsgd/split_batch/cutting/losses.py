@@ -1,6 +1,6 @@
 """Finds out whether a batch can be cut without changing its loss, and how its parts then count."""
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 import torch
@@ -72,11 +72,3 @@ def fitting(
     }
     tolerance = (COARSE_ROUNDING if is_coarse else ROUNDING) * abs(whole)
     return {way: ways[way] for way in sorted(ways, key=errors.__getitem__) if errors[way] <= tolerance}
-
-
-def by_trying(
-    loss_of: Callable[[Any], float], whole: Any, parts: Sequence[Any], sizes: Sequence[int], is_coarse: bool = False
-) -> Cutting:
-    """Compare the loss of a batch with those of its parts. In a tie, tokens count rather than samples."""
-    ways = fitting(weights_by_way(whole, parts, sizes), loss_of(whole), [*map(loss_of, parts)], is_coarse)
-    return next(iter(ways), Cutting(Loss.JOINT))

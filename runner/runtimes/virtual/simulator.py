@@ -80,7 +80,7 @@ class VirtualWorker(Member):
     """A worker or server on the virtual cluster. `claims` is its `batch_queue`, and `x0` the common starting point."""
 
     clock: VirtualClock
-    counters = ("draw", "gradients", "exchanges", "mailed")
+    counters = ("gradients", "exchanges", "mailed")
 
     def __init__(
         self,

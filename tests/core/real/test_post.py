@@ -83,7 +83,7 @@ async def in_order(worker: Any, notes: list[Any]) -> None:
             number, there = await worker.receive(j, "c", like=(0.0, x))
             assert torch.equal(there, x + worker.rank)
             notes.append((j, "c", number))
-    assert worker.split.bytes_sent == 8 * len(others) * sum(3 + (1 + 7 * k) + 2 * len(x) for k in range(MANY))
+    assert worker.breakdown.bytes_sent == 8 * len(others) * sum(3 + (1 + 7 * k) + 2 * len(x) for k in range(MANY))
 
 
 def check_in_order(noted: list[Any]) -> None:

@@ -1,4 +1,4 @@
-"""The machines of a run find each other through its folder, and say whom they wait for."""
+"""The tasks of a SLURM job find each other through the run's folder."""
 
 import os
 from collections.abc import Callable
@@ -10,7 +10,7 @@ import pytest
 
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.launchers import rendezvous, slurm_task
-from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.schema import Config
 
 
 @pytest.fixture
@@ -19,8 +19,10 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def config(node: int = 0, timeout_s: int = 0) -> Any:
-    return {"nodes": 3, "gpus_per_node": 1, "servers": 0, "launcher": {"node_rank": node, "timeout_s": timeout_s}}
+def config(node: int = 0, timeout_s: int = 0) -> Config:
+    return Config(
+        {"nodes": 3, "gpus_per_node": 1, "servers": 0, "launcher": {"node_rank": node, "timeout_s": timeout_s}}
+    )
 
 
 def while_waiting(monkeypatch: pytest.MonkeyPatch, *events: Callable[[], object]) -> None:
@@ -28,36 +30,6 @@ def while_waiting(monkeypatch: pytest.MonkeyPatch, *events: Callable[[], object]
     rest = iter(events)
     clock = SimpleNamespace(monotonic=lambda: 0, sleep=lambda _: next(rest)())
     monkeypatch.setattr(rendezvous, "time", clock)
-
-
-@pytest.mark.parametrize(("node", "awaited"), [(0, "nodes 1, 2"), (2, "node 0")])
-def test_a_node_says_at_once_whom_it_waits_for_and_that_the_folder_must_be_shared(
-    node: int, awaited: str, folder: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def interrupt() -> None:
-        raise KeyboardInterrupt
-
-    while_waiting(monkeypatch, interrupt)
-    with pytest.raises(KeyboardInterrupt):
-        rendezvous.meet(folder, config(node, 1800))
-    [line] = capsys.readouterr().out.splitlines()
-    assert line.startswith(f"waiting for {awaited}")
-    assert "results_dir must be on a file system that all machines share" in line
-    assert line.endswith(str(folder))
-
-
-def test_only_the_missing_nodes_are_named(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    reasons = []
-
-    def arrive(node: int, missing: int) -> None:
-        reasons.append(RunFolder(folder).state()["reason"])
-        with pytest.raises(RunFailedError, match=f"^node {missing} did not join"):
-            rendezvous.meet(folder, config(node))
-
-    while_waiting(monkeypatch, lambda: arrive(1, missing=2), lambda: arrive(2, missing=0))
-    rendezvous.meet(folder, config(0, 1800))
-    assert reasons == ["waiting for nodes 1, 2", "waiting for node 2"]
-    assert RunFolder(folder).status() == "running"
 
 
 def task(folder: Path, rank: int, host: str, timeout_s: int = 0, **slurm: str) -> str:

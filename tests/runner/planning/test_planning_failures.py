@@ -55,7 +55,7 @@ def test_surviving_agrees_with_the_simulator(method, interval, restart_s):
     plan = outages(hazard, job.nodes, 3 * steps * job.step_s)
     config |= {"failures": config.failures | {"plan": plan, "collective": "continue"}}
     with closing(Simulation(config, torch.device("cpu"), steps)) as simulation:
-        simulation.cluster.workers[0].meet = lambda there: present.append(len(there.ranks) / job.nodes)
+        simulation.cluster.workers[0].form_group = lambda there: present.append(len(there.ranks) / job.nodes)
         simulation.run(lambda worker, x: None)
     end_s = simulation.cluster.engine.now
     drawn = sum(each["dies_at_s"] < end_s for each in plan)

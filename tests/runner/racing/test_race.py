@@ -219,14 +219,6 @@ def test_the_first_sentence_names_the_methods_that_had_no_time():
     assert "sgp" in answer({"diloco": 3}, runs + 1).sentence().partition("Use")[0]
 
 
-def test_the_rounds_share_the_time_that_tuning_leaves(monkeypatch):
-    track = Track(task(), 100)
-    later_s = track.begun_s + 60
-    monkeypatch.setattr("distsgd.runner.racing.track.time.monotonic", lambda: later_s)
-    track.share_the_rest()
-    assert (track.left_s(0.25), track.left_s()) == pytest.approx((10, 40))
-
-
 def test_many_hours_on_little_data_get_a_warning():
     notes = [" ".join(answer({"sgp": 3}, seconds=seconds).table().notes) for seconds in (100, 30000)]
     assert ["overfit" in each for each in notes] == [False, True]

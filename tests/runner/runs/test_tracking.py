@@ -6,7 +6,6 @@ import signal
 import subprocess
 import sys
 from collections import defaultdict
-from contextlib import closing
 from itertools import accumulate
 from pathlib import Path
 
@@ -23,7 +22,6 @@ from distsgd.runner.runs import checkpoints, tracking
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.tracker_process import Curves
 from distsgd.runner.runs.trackers import TRACKERS
-from distsgd.runner.training.recording import Journal
 from distsgd.runner.training.simulated_run import simulate
 
 REAL = (*SMALL, "launcher=local", "nodes=2", "algorithm=sgp")
@@ -227,15 +225,6 @@ def test_a_wandb_sweep_around_the_run_changes_none_of_its_settings(tmp_path, mon
     _, run = simulated(tmp_path, "recording.tracker=wandb")
     assert from_wandb(run)  # this compares the optimizer's settings
     assert not [*run.glob("wandb/*theirs")]
-
-
-@pytest.mark.slow
-def test_a_journal_still_writes_event_files(tmp_path):
-    _, run = simulated(tmp_path / "results")
-    with closing(Journal(tmp_path, 0, True)) as journal:
-        for row in rows(run / "rank-00000.jsonl"):
-            journal.row(row)
-    assert_same_as_records("tensorboard", tmp_path)
 
 
 @pytest.mark.slow

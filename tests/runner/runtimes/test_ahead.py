@@ -28,8 +28,8 @@ def test_computing_hides_the_means_that_are_under_way(mean_s, step_s, parts):
     played = play(ahead(config, parts=parts))
     assert played.times == [[pytest.approx(step_s * (step + 1)) for step in range(STEPS)]] * 2
     for worker in played.workers:
-        assert worker.split.wait_s == pytest.approx(STEPS * (step_s - 1))
-        assert worker.split.bytes_sent == STEPS * mean_s * 1e9
+        assert worker.breakdown.wait_s == pytest.approx(STEPS * (step_s - 1))
+        assert worker.breakdown.bytes_sent == STEPS * mean_s * 1e9
 
 
 def test_messages_and_means_share_the_links():
@@ -89,8 +89,8 @@ def test_both_runtimes_give_the_same_bits_and_count_the_same_bytes():
         iterates = simulated(simulation)
         for rank, worker in enumerate(simulation.cluster.workers):
             assert torch.equal(iterates[rank], processes[rank][place]["iterates"])
-            assert worker.split.bytes_sent == processes[rank][place]["bytes_sent"]
-        sent.append(worker.split.bytes_sent)
+            assert worker.breakdown.bytes_sent == processes[rank][place]["bytes_sent"]
+        sent.append(worker.breakdown.bytes_sent)
     assert sent[0] == sent[1] == 2 * sent[3]
 
 

@@ -13,8 +13,9 @@ from harness import DOUBLE, SMALL, configure, relative, run_processes, trajector
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from distsgd.core.clock import GpuClock, TimeBreakdown
+from distsgd.core.survival import steps_in_place
 from distsgd.runner.config import conf_dir
-from distsgd.runner.configuration.factories import make_algorithm, steps_in_place
+from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runtimes.real.in_place import InPlaceSteps
 from distsgd.runner.training import components

@@ -212,7 +212,7 @@ def test_without_gradients_the_clock_is_the_same(method):
     steps = real.workers[0].draws
     only = play(timing(steps, 4, f"algorithm={method}", *AS_IN_FILE, gpus=2))
     assert only.times == real.times
-    assert [w.split for w in only.workers] == [w.split for w in real.workers]
+    assert [w.breakdown for w in only.workers] == [w.breakdown for w in real.workers]
     assert all(x is STAND_IN for iterates in only.iterates for x in iterates)
 
 

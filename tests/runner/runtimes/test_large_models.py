@@ -8,9 +8,10 @@ import pytest
 import torch
 from harness import SMALL, configure, run_processes, trajectory
 
+from distsgd.core.survival import steps_in_place
 from distsgd.runner import pieces
 from distsgd.runner.config import conf_dir
-from distsgd.runner.configuration.factories import make_algorithm, steps_in_place
+from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.problem import Problem

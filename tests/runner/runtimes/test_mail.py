@@ -99,7 +99,7 @@ def test_a_lost_message_is_sent_again_until_it_arrives():
     cluster = talk(config, script)
     assert [number for *_, number, _ in heard] == list(range(50))
     assert 70 < cluster.workers[0].mailed < 140  # 100 expected
-    assert cluster.workers[0].split.bytes_sent == 50 * 8  # retransmissions are not counted
+    assert cluster.workers[0].breakdown.bytes_sent == 50 * 8  # retransmissions are not counted
     # The message is lost after 0.01 s, and the sender notices 0.01 s later.
     late = [time_s - 0.01 for *_, time_s in heard]
     assert max(late) > 0.019
@@ -211,7 +211,7 @@ def test_leaving_waits_for_the_last_worker_and_for_what_is_under_way():
     cluster = talk(timing(1, 3, *PLAIN), script)
     assert left == {rank: pytest.approx(1 + SENT_S) for rank in range(3)}
     assert [(to, sender) for to, sender, *_ in heard] == [(0, 2)]
-    waits = [worker.split.wait_s for worker in cluster.workers]
+    waits = [worker.breakdown.wait_s for worker in cluster.workers]
     assert waits == pytest.approx([1 + SENT_S, 1 + SENT_S, SENT_S])
 
 

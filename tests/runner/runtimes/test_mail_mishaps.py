@@ -63,7 +63,7 @@ def test_the_others_wait_for_a_finished_worker_that_restarts():
     config = timing(10, 3, *METHODS["gossip_pull"], "algorithm.budget=equal", "cluster.compute.slow={1: 2.0}")
     plan = [{"worker": 0, "dies_at_s": 14, "returns_at_s": 15}]
     played = play(changed(config, failures__plan=plan))
-    assert [worker.draw for worker in played.workers] == [10] * 3
+    assert [worker.step for worker in played.workers] == [10] * 3
     assert max(played.times[0]) > 15
 
 
@@ -152,7 +152,7 @@ def test_nobody_is_stuck_and_the_same_plan_gives_the_same_run(method, plan, dete
         assert cluster.farewells.under_way == 0
         for member in (*cluster.workers, *cluster.servers):
             assert member.task is None or not any(member.letters.come.values())
-            assert all(age >= 0 for age in member.split.staleness)
+            assert all(age >= 0 for age in member.breakdown.staleness)
         return played.times
 
     first = told()

@@ -77,7 +77,7 @@ def vectors_left_of_the_checkpoint(config, folder):
         return saved
 
     def count(recorder):
-        if recorder.worker.draw == config.steps:
+        if recorder.worker.step == config.steps:
             gc.collect(1)
             left.append(sum(each() is not None for each in loaded))
         step(recorder)

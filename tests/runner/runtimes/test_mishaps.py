@@ -43,7 +43,7 @@ def test_allreduce_waits_for_the_time_out_and_fails_with_the_reason(worker, duri
 def test_gossip_continues_without_dead_workers(overrides, gpus):
     config = timing(100, 5, *overrides, gpus=gpus)
     played = suffer(config, {"worker": 2, "dies_at_s": 20.3}, timeout_s=1)
-    assert [worker.draw for worker in played.workers if worker.rank != 2] == [100] * 4
+    assert [worker.step for worker in played.workers if worker.rank != 2] == [100] * 4
     assert all(time_s <= 20.3 for time_s in played.times[2])
     assert max(played.end_s, 20.3) <= play(config).end_s + 1e-9  # the others wait for less than before
 
@@ -63,14 +63,14 @@ def test_the_others_notice_a_death_after_a_while():
     config = timing(3, 2, *SGP)
     played = suffer(config, {"worker": 0, "dies_at_s": 1.3}, detection_s=2.5)
     assert played.times[1] == pytest.approx([1.1, 3.8, 4.8])
-    assert played.workers[1].split.wait_s == pytest.approx(0.1 + 1.7)
+    assert played.workers[1].breakdown.wait_s == pytest.approx(0.1 + 1.7)
 
 
 def test_a_node_dies_with_all_its_gpus():
     config = timing(20, 3, *SGP, "algorithm.worker=gpu", gpus=2)
     played = suffer(config, {"node": 1, "dies_at_s": 5})
     assert [worker.task is None for worker in played.workers] == [rank in (2, 3) for rank in range(6)]
-    assert [worker.draw for worker in played.workers if worker.task is not None] == [20] * 4
+    assert [worker.step for worker in played.workers if worker.task is not None] == [20] * 4
 
 
 def test_death_at_the_start_and_after_the_end():
@@ -99,7 +99,7 @@ def test_a_worker_returns_into_an_allreduce_before_the_time_out():
     late = [9 + k * step for k in range(1, 5)]  # steps 2 to 5, from the beginning
     assert played.times[0] == pytest.approx([step, 2 * step, *late])
     assert played.times[2] == played.times[0]
-    assert played.workers[2].split.wait_s == pytest.approx(9 - 2.5 * step + 6 * (step - 1))
+    assert played.workers[2].breakdown.wait_s == pytest.approx(9 - 2.5 * step + 6 * (step - 1))
 
 
 @pytest.mark.parametrize("gpus", [1, 2])
@@ -108,7 +108,7 @@ def test_a_dead_workers_wait_does_not_count_as_compute_time(gpus):
     config = changed(timing(1, 2, *ALLREDUCE, gpus=gpus), cluster__compute__slow={gpus: 5.0})
     for died, computed in ((3.0, 1.0), (0.25, 0.25)):
         played = suffer(config, {"worker": 0, "dies_at_s": died, "returns_at_s": died + 0.5})
-        assert played.times[0][-1] - played.workers[0].split.wait_s == pytest.approx(computed + 1.0)
+        assert played.times[0][-1] - played.workers[0].breakdown.wait_s == pytest.approx(computed + 1.0)
 
 
 def test_a_reduction_restarts_when_its_dead_member_returns():
@@ -147,7 +147,7 @@ def test_the_starting_point_of_a_returning_worker(overrides, state):
     assert torch.equal(x, where[state])
     assert draw == before[2]
     assert len({tuple(each[:5].tolist()) for each in where.values()}) == 3
-    assert played.workers[1].draw == played.workers[1].draws
+    assert played.workers[1].step == played.workers[1].draws
     assert played.workers[1].state.k == played.workers[1].draws
     assert played.iterates[1][-1].isfinite().all()
     optimizer = played.workers[1].optimizer
@@ -175,7 +175,7 @@ def test_momentum_is_forgotten_and_the_schedule_goes_on():
 def test_a_node_of_several_workers_returns():
     config = timing(30, 3, *SGP, "algorithm.worker=gpu", gpus=2)
     played = suffer(config, {"node": 1, "dies_at_s": 5, "returns_at_s": 12}, return_state="checkpoint")
-    assert [worker.draw for worker in played.workers] == [30] * 6
+    assert [worker.step for worker in played.workers] == [30] * 6
 
 
 def test_a_returning_worker_can_copy_one_that_just_returned():
@@ -199,7 +199,7 @@ def test_an_immediate_return_does_not_wait_for_messages_already_received():
     config = timing(8, 4, *SGP, "algorithm.overlap=2", "algorithm.merge=exact")
     slow = changed(config, cluster__compute__slow={2: 3.0})  # the next rank, far behind
     played = suffer(slow, {"worker": 1, "dies_at_s": 4.2, "returns_at_s": 4.20001})
-    assert [worker.draw for worker in played.workers] == [8] * 4
+    assert [worker.step for worker in played.workers] == [8] * 4
 
 
 # Pause --------------------------------------------------------------------------------------------------------------
@@ -211,7 +211,7 @@ def test_a_pause_delays_what_is_being_computed(pauses, resumes):
     played = suffer(timing(1, 2, *SGP), {"worker": 0, "pauses_at_s": pauses, "resumes_at_s": resumes})
     late = resumes - pauses
     assert played.times == [[pytest.approx(1.0 + late)], [pytest.approx(1.1 + late)]]
-    assert played.workers[1].split.wait_s == pytest.approx(0.1 + late)
+    assert played.workers[1].breakdown.wait_s == pytest.approx(0.1 + late)
 
 
 @pytest.mark.parametrize("gpus", [1, 2])
@@ -239,7 +239,7 @@ def test_a_reduction_under_way_goes_on_after_a_pause_where_it_was(buckets):
     for pauses in (usual - 0.002, usual - 0.001):
         played = suffer(config, {"worker": 1, "pauses_at_s": pauses, "resumes_at_s": pauses + 0.7})
         assert played.times == [[pytest.approx(usual + 0.7)]] * 4
-        assert [worker.split.wait_s for worker in played.workers] == pytest.approx([usual + 0.7 - 1.0] * 4)
+        assert [worker.breakdown.wait_s for worker in played.workers] == pytest.approx([usual + 0.7 - 1.0] * 4)
     both = [
         {"worker": worker, "pauses_at_s": usual - 0.002 + 0.001 * worker, "resumes_at_s": usual + worker}
         for worker in (0, 1)
@@ -258,7 +258,7 @@ def test_pausing_all_workers_delays_the_run_by_the_pause(pauses, length, gpus, o
     for before, after in zip(usual.times, later.times, strict=True):
         assert after == pytest.approx([time_s + length * (time_s > pauses) for time_s in before])
     for worker, times in zip(later.workers, later.times, strict=True):
-        assert times[-1] - worker.split.wait_s == pytest.approx(4 * 1.0)
+        assert times[-1] - worker.breakdown.wait_s == pytest.approx(4 * 1.0)
 
 
 def test_a_whole_node_pauses():
@@ -314,7 +314,7 @@ def test_nobody_is_stuck_and_the_same_plan_gives_the_same_run(method, plan, dete
         except (ConfigError, RunFailedError) as error:
             return str(error)
         for worker in played.workers:
-            assert worker.task is None or worker.draw == worker.draws
+            assert worker.task is None or worker.step == worker.draws
             assert not worker.expected or worker.task is None
         assert all(times == sorted(times) for times in played.times)
         return played.times

@@ -143,7 +143,7 @@ def draws_after_saving_a_pending_gradient(config) -> tuple[int, int]:
     worker.restore([worker.gradient(worker.initial())])
     saved = worker.save()
     worker.close()
-    return saved["counters"]["draw"], worker.draw
+    return saved["counters"]["draw"], worker.step
 
 
 @pytest.mark.multiproc

@@ -28,7 +28,7 @@ def test_nobody_waits_for_a_slow_worker_after_the_first_block():
     assert paced.end_s == pytest.approx(fast.end_s + first_s, rel=1e-3)
     taken = [len([asked for asked in paced.asked if asked[1] == rank]) for rank in range(3)]
     assert taken == [80, 8 + 72 // 2, 8 + 72 // 4]
-    assert [worker.draw for worker in paced.workers] == [80] * 3
+    assert [worker.step for worker in paced.workers] == [80] * 3
 
 
 def test_pacing_changes_nothing_if_workers_are_equally_fast():

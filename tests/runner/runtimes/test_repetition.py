@@ -44,13 +44,13 @@ def event_by_event(config):
     found = [[] for _ in simulation.cluster.workers]
 
     def yielded(worker: VirtualWorker, _: object) -> None:
-        found[worker.rank].append((simulation.cluster.engine.now, worker.split.wait_s, worker.split.bytes_sent))
+        found[worker.rank].append((simulation.cluster.engine.now, worker.breakdown.wait_s, worker.breakdown.bytes_sent))
 
     simulation.run(yielded)
     simulation.close()
     staleness = Counter()
     for worker in simulation.cluster.workers:
-        staleness.update(worker.split.staleness)
+        staleness.update(worker.breakdown.staleness)
     return found, staleness
 
 

@@ -33,7 +33,7 @@ SETTINGS = {
 def test_a_returning_worker_joins_the_means_in_flight(method: tuple[str, ...], dies: float, returns: float) -> None:
     death = f"failures.plan=[{{worker: 3, dies_at_s: {dies}, returns_at_s: {returns}}}]"
     played = play(configure(f"algorithm={method[0]}", *method[1:], *RUN, death))
-    assert [worker.draw for worker in played.workers] == [24] * 4
+    assert [worker.step for worker in played.workers] == [24] * 4
     last = [each[-1] for each in played.iterates]
     assert max(float(torch.linalg.vector_norm(x - last[0])) for x in last) <= 1e-5
 
@@ -43,7 +43,7 @@ def test_a_returning_worker_joins_the_means_in_flight(method: tuple[str, ...], d
 def test_a_returning_worker_catches_up_with_the_others(method: str) -> None:
     played = play(configure(f"algorithm={method}", *RUN, *SETTINGS.get(method, ()), DEATH))
     workers, iterates = played.workers, played.iterates
-    assert [worker.draw for worker in workers] == [24] * 4
+    assert [worker.step for worker in workers] == [24] * 4
     assert played.times[3][-1] == pytest.approx(played.times[0][-1], abs=0.5)
     last = [each[-1] for each in iterates]
     start = played.simulation.cluster.workers[0].x0

@@ -62,13 +62,13 @@ def test_a_ring_all_reduce(n):
 def test_recursive_doubling_takes_and_sends_a_vector_a_round(method):
     played = play(timing(1, 8, *method, "cluster.reduction=recursive_doubling"))
     assert played.end_s == pytest.approx(1 + 3 * 0.1)
-    assert {worker.split.bytes_sent for worker in played.workers} == {3 * 10**8}
+    assert {worker.breakdown.bytes_sent for worker in played.workers} == {3 * 10**8}
 
 
 def test_the_gpus_of_a_node_share_what_recursive_doubling_sends_between_nodes():
     played = play(timing(1, 8, *ALLREDUCE, "cluster.reduction=recursive_doubling", gpus=4))
     assert played.end_s == pytest.approx(1 + 2 * 0.001 + 3 * 0.1)
-    assert {worker.split.bytes_sent for worker in played.workers} == {(2 + 3 / 4) * 10**8}
+    assert {worker.breakdown.bytes_sent for worker in played.workers} == {(2 + 3 / 4) * 10**8}
 
 
 def test_a_tree():
@@ -237,9 +237,9 @@ def test_computing_and_waiting_add_up(method, gpus):
     played = play(timing(10, 4, *METHODS[method], *spread, gpus=gpus))
     for worker, times in zip(played.workers, played.times, strict=True):
         computing = math.fsum(played.simulation.cluster.seconds_of(worker.rank, draw) for draw in range(10))
-        assert computing + worker.split.wait_s == pytest.approx(times[-1])
-        assert worker.split.data_s == 0
-    assert max(worker.split.wait_s for worker in played.workers) > 0
+        assert computing + worker.breakdown.wait_s == pytest.approx(times[-1])
+        assert worker.breakdown.data_s == 0
+    assert max(worker.breakdown.wait_s for worker in played.workers) > 0
 
 
 # Loss of messages ---------------------------------------------------------------------------------------------------
@@ -279,7 +279,7 @@ def test_a_lossy_link_follows_its_loss_rate_and_start_time():
     steps, plan = 400, "failures.plan=[{link: [0, 1], loss: 0.25, from_s: 250}]"
     played = play(timing(steps, 2, *SGP, plan, "cluster.intra.bandwidth=1.0e99", gpus=2))
     arrived = [
-        (worker.split.bytes_sent - steps * (V + V / 2 + WEIGHT)) / (V / 2)  # less the gradients' and the messages'
+        (worker.breakdown.bytes_sent - steps * (V + V / 2 + WEIGHT)) / (V / 2)  # less the gradients' and the messages'
         for worker in played.workers
     ]
     after = sum(time_s - (V / B) > 250 for time_s in played.times[0])

@@ -55,7 +55,7 @@ def watched(config: Config, seconds: list[float]) -> tuple[Simulation, list[Any]
         return begin(x, processes, slot, draw)
 
     def yielded(worker: VirtualWorker, x: Any) -> None:
-        steps.append((worker.rank, worker.draw, worker.lr))
+        steps.append((worker.rank, worker.step, worker.lr))
 
     simulation.source.begin = noting  # type: ignore[method-assign]
     simulation.cluster.seconds_of = lambda worker, draw: seconds[worker]

@@ -14,7 +14,7 @@ from distsgd.runner.data import load
 from distsgd.runner.problem import Problem, make_problem
 from distsgd.runner.schema import Config
 from distsgd.runner.training.components import Parts, assemble
-from distsgd.runner.training.evaluation import RECALIBRATION_BATCHES, Evaluator
+from distsgd.runner.training.evaluation import RECALIBRATION_BATCHES, Evaluator, Everyone
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.usefixtures("one_thread")]
 
@@ -57,7 +57,7 @@ def evaluate_apart(config: Config, steps: int) -> Report:
     rows = {policy: evaluator(config, parts, policy).evaluate(x) for policy in POLICIES}
     return {
         "x": value,
-        "mean": evaluator(config, parts).mean_over_workers(x),
+        "mean": Everyone(parts.mesh, None).exact_mean(x),
         "buffers": buffers,
         "rows": rows,
         "same_again": rows["own"] == evaluator(config, parts).evaluate(x),  # after the other policies

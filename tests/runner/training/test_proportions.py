@@ -26,7 +26,7 @@ def sent(*typed):
     simulation = Simulation(config, CPU)
     simulated(simulation)
     [worker, _] = simulation.cluster.workers
-    return worker.split.bytes_sent / worker.draw / simulation.cluster.vector_bytes
+    return worker.breakdown.bytes_sent / worker.step / simulation.cluster.vector_bytes
 
 
 @pytest.mark.parametrize("name", METHODS)

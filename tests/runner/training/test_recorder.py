@@ -26,7 +26,7 @@ class Worker(SimpleNamespace):
     def __init__(self) -> None:
         clock = SimpleNamespace(time_s=0.0, suspended_s=0.0, now=lambda: self.clock.time_s)
         super().__init__(
-            rank=0, draw=0, loss=torch.tensor(0.5), split=TimeBreakdown(), clock=clock, lr=0.05, is_away=False
+            rank=0, step=0, loss=torch.tensor(0.5), breakdown=TimeBreakdown(), clock=clock, lr=0.05, is_away=False
         )
 
 
@@ -36,7 +36,7 @@ def recorder(tmp_path: Path) -> Iterator[Callable[..., Recorder]]:
     with ExitStack() as stack:
 
         def make(worker: Worker | None = None, clock: str = "wall") -> Recorder:
-            journal = stack.enter_context(closing(Journal(tmp_path, 0, tensorboard=False)))
+            journal = stack.enter_context(closing(Journal(tmp_path, 0)))
             return Recorder(journal, SETTINGS, worker or Worker(), 100, clock)
 
         yield make
@@ -46,7 +46,7 @@ def take_steps(recording: Recorder, steps: int, seconds: float, start_s: float =
     """Take steps, of which the first takes `start_s` longer."""
     for step in range(steps):
         recording.worker.clock.time_s += seconds + (start_s if step == 0 else 0.0)
-        recording.worker.draw += 1
+        recording.worker.step += 1
         recording.step()
 
 
@@ -78,7 +78,7 @@ def test_each_part_of_a_run_warms_up_anew(recorder, before, after, known):
     first = recorder()
     take_steps(first, before, 1.0, start_s=60)
     going_on = Worker()
-    going_on.draw, going_on.clock.time_s = first.worker.draw, first.worker.clock.time_s
+    going_on.step, going_on.clock.time_s = first.worker.step, first.worker.clock.time_s
     second = recorder(going_on)
     second.load(json.loads(json.dumps(first.state())))
     take_steps(second, after, 1.0, start_s=40)
