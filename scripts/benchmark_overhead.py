@@ -32,6 +32,7 @@ from typing import Any
 import torch
 
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.schema import Config
 
 HERE = Path(__file__).resolve().parent
 WARM_UP = 10
@@ -161,7 +162,9 @@ def bookkeeping() -> None:
     driver_s = (time.perf_counter() - start) / count
     counted = {"rank": 0, "step": 0, "lr": 0.05, "is_away": False}
     worker: Any = SimpleNamespace(**counted, loss=torch.tensor(0.5), breakdown=TimeBreakdown(), clock=TrainingClock())
-    settings: Any = {"record_every": 1, "warmup_iterations": WARM_UP, "batch_size": 16, "nodes": 2, "gpus_per_node": 1}
+    settings = Config(
+        {"record_every": 1, "warmup_iterations": WARM_UP, "batch_size": 16, "nodes": 2, "gpus_per_node": 1}
+    )
     with tempfile.TemporaryDirectory() as name:
         journal = Journal(Path(name), 0)
         recorder = Recorder(journal, settings, worker, 100, "wall")

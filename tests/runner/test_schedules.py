@@ -12,6 +12,7 @@ from torch.optim import lr_scheduler
 
 from distsgd.runner.config import known_lr, scaled_lr
 from distsgd.runner.schedules import Constant, Cosine, Span, Steps, scheduler
+from distsgd.runner.schema import Config
 
 
 def span(epochs: int = 90, per_epoch: int = 10, reference_factor: float = 0.125) -> Span:
@@ -162,12 +163,14 @@ class TestLinearScaling:
     )
     def test_by_hand(self, nodes, gpus, batch, lr):
         optimizer = {"lr": None, "reference_lr": 0.1}
-        config = {"nodes": nodes, "gpus_per_node": gpus, "batch_size": batch, "optimizer": optimizer, "algorithm": {}}
+        config = Config(
+            {"nodes": nodes, "gpus_per_node": gpus, "batch_size": batch, "optimizer": optimizer, "algorithm": {}}
+        )
         assert scaled_lr(config) == pytest.approx(lr)
 
     def test_a_rate_that_is_given_is_taken(self):
         optimizer = {"lr": 0.3, "reference_lr": 0.1}
-        assert scaled_lr({"nodes": 4, "gpus_per_node": 1, "batch_size": 32, "optimizer": optimizer}) == 0.3
+        assert scaled_lr(Config({"nodes": 4, "gpus_per_node": 1, "batch_size": 32, "optimizer": optimizer})) == 0.3
 
     def test_neither_is_refused(self):
         with refused("optimizer.lr", None, mentions="optimizer.reference_lr"):
@@ -176,7 +179,7 @@ class TestLinearScaling:
 
 @pytest.mark.parametrize("left_open", ["batch_size", "gpus_per_node"])
 def test_a_rate_that_follows_from_what_is_left_open_is_not_known(left_open):
-    config = {"nodes": 4, "gpus_per_node": 8, "batch_size": 32, "optimizer": {"lr": None, "reference_lr": 0.1}}
+    config = Config({"nodes": 4, "gpus_per_node": 8, "batch_size": 32, "optimizer": {"lr": None, "reference_lr": 0.1}})
     config |= {"algorithm": {"lr_per": None}}
     assert known_lr(config) == pytest.approx(0.4)
     assert known_lr(config | {left_open: None}) is None

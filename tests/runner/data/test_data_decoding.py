@@ -24,6 +24,7 @@ from distsgd.runner.data.handover import Handover
 from distsgd.runner.data.sampling import GlobalBatches
 from distsgd.runner.errors import DataError
 from distsgd.runner.randomness import seeded_torch
+from distsgd.runner.schema import Config
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 
@@ -208,7 +209,7 @@ def test_a_handover_keeps_batches_apart_and_reuses_their_places(has_memfd, monke
 def test_each_process_gets_its_share_of_96_cores(launcher, device, per_task, expected, monkeypatch):
     monkeypatch.setattr(loaders, "cores", lambda: 96)
     monkeypatch.setenv("SLURM_CPUS_PER_TASK", per_task)
-    config = {"launcher": launcher, "device": device, "nodes": 2, "gpus_per_node": 4}
+    config = Config({"launcher": launcher, "device": device, "nodes": 2, "gpus_per_node": 4})
     assert loaders.default_loaders(config) == expected
     monkeypatch.setattr(loaders, "cores", lambda: 1)
     assert loaders.default_loaders(config | {"launcher": {"kind": "local"}}) == 1

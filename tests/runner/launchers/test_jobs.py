@@ -17,6 +17,7 @@ from distsgd.runner.machine import locks
 from distsgd.runner.runs.files import read_json, write_json
 from distsgd.runner.runs.finding import find_runs
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.schema import Config
 
 SQUEUE = """\
 1_[2-5%2]|PENDING|JobArrayTaskLimit||2:00
@@ -212,7 +213,7 @@ def test_only_the_last_life_of_a_requeued_job_counts(tmp_path: Path) -> None:
 
 
 def test_tasks_are_no_ranks_where_there_are_servers() -> None:
-    config: dict[str, Any] = {"nodes": 2, "gpus_per_node": 2, "servers": 1, "server": {"placement": "beside_0"}}
+    config = Config({"nodes": 2, "gpus_per_node": 2, "servers": 1, "server": {"placement": "beside_0"}})
     assert [rank_of(task, config) for task in range(6)] == [0, 1, 4, 2, 3, None]
     config["server"]["placement"] = "own"
     assert [rank_of(task, config) for task in range(6)] == [0, 1, 2, 3, 4, None]

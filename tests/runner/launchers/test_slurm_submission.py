@@ -1,6 +1,6 @@
 """Tests submitting to a fake SLURM: the environment of sbatch, and sweeps that hit a limit."""
 
-import json
+import copy
 import os
 import signal
 import socket
@@ -29,7 +29,7 @@ def submit(capsys: pytest.CaptureFixture[str], *overrides: str, seeds: int = 1) 
     """Submit a sweep, and return the exit status and the printed lines."""
     plain = ("launcher=slurm", "nodes=2", "gpus_per_node=1", "device=cpu", "model.hidden=[8]")
     config = configure(*plain, *overrides, results_dir="results")
-    cells = [(json.loads(json.dumps(config)) | {"seed": seed}, [f"seed={seed}"]) for seed in range(seeds)]
+    cells = [(copy.deepcopy(config) | {"seed": seed}, [f"seed={seed}"]) for seed in range(seeds)]
     return launcher.submit(cells, Console(highlight=False)), capsys.readouterr().out.splitlines()
 
 

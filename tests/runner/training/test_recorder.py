@@ -14,9 +14,10 @@ import torch
 
 from distsgd.core.clock import TimeBreakdown
 from distsgd.runner.runs.divergence import has_diverged
+from distsgd.runner.schema import Config
 from distsgd.runner.training.recording import Journal, Recorder
 
-SETTINGS = {"record_every": 1, "batch_size": 16, "nodes": 2, "gpus_per_node": 1, "warmup_iterations": 10}
+SETTINGS = Config({"record_every": 1, "batch_size": 16, "nodes": 2, "gpus_per_node": 1, "warmup_iterations": 10})
 GOOD = {"top1_mean_model": 0.9, "loss_mean_model": 0.3, "consensus_distance": 0.1, "top1_workers_mean": None}
 
 
