@@ -1,54 +1,82 @@
-"""Fingerprint the user's own code: the modules that a configuration names, and their imports. None of it is run."""
+"""Fingerprint the user's code: the modules that a configuration names, and their imports. None of it is run.
+
+A built-in method, model or schedule counts as the user's once it differs from its digest in `built_in.json`.
+"""
 
 import ast
 import codecs
 import contextlib
 import hashlib
 import importlib.util
+import json
 import sys
 from collections.abc import Iterator
-from functools import lru_cache
+from functools import cache, lru_cache
 from importlib import metadata
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
+from typing import NamedTuple
 
+import distsgd
+from distsgd import models
 from distsgd.core.conf import names
 from distsgd.core.conf.build import targets
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.identity import UNKNOWN, active_groups
 from distsgd.runner.schema import Config
 
-OURS = {
-    "algorithms": "adpsgd allreduce async_local_sgd blocks bmuf choco compression decoupled_momentum diloco downpour "
-    "dpsgd eager_diloco easgd error_reset fragments gossip gossip_pga gradient_tracking grouping_sgd hier_avg "
-    "local_sgd lsgd noloco pace qsr quasi_global sasgd sgp slowmo sparseloco sparta stepwise streaming_diloco switch "
-    "topologies topology worker hashing round_work split_local_sgd d2 relaysgd step_ahead",
-    "models": "cifar layers resnet small transformer",
-    "core": "*",
-    "runner": "*",
-}
-"""The built-in modules, which are never fingerprinted. An unlisted new method counts as the user's code."""
+BUILT_IN = Path(__file__).with_name("built_in.json")
+EXTENDED = ("algorithms", "models")  # a module that a user adds to these packages is not in BUILT_IN
+IN_EVERY_RUN = ("distsgd.runner.optimizer", "distsgd.runner.losses", "distsgd.runner.quadratics")
 LIBRARIES = {"torch", "torchvision", "torchaudio", "torchgen", "functorch", "triton", "numpy", "scipy", "PIL"}
 """These are never the user's code, even when they are imported from the source tree in which they were built."""
 
 
+class Source(NamedTuple):
+    path: Path
+    content: bytes  # with plain line endings, and no byte-order mark
+    digest: str
+
+
+@cache
+def built_in() -> dict[str, str]:
+    """Return the digests of the built-in modules that decide a run's numbers, as scripts/update_built_in.py wrote."""
+    digests: dict[str, str] = json.loads(BUILT_IN.read_bytes())
+    return digests
+
+
 def of_code(config: Config) -> str | None:
     """Return the fingerprint of the user's code in a run, or None if it uses none."""
-    digests: dict[str, str] = {}
-    waiting = [name for target in own_targets(config) for name in _with_parents(target)]
+    return of_sources(sources(config))
+
+
+def of_sources(found: dict[str, Source]) -> str | None:
+    listing = "\n".join(f"{names.short(name)} {found[name].digest}" for name in sorted(found))
+    return hashlib.sha256(listing.encode()).hexdigest()[:6] if found else None
+
+
+def sources(config: Config) -> dict[str, Source]:
+    """Return the user's modules that a run uses, and the built-in ones that it uses and that were edited."""
+    edited = {name for name, digest in built_in().items() if (own := read(name)) and not own.digest.startswith(digest)}
+    followed = built_in() if edited else {}
+    waiting = [*IN_EVERY_RUN, *(name for target in _used_targets(config) for name in _with_parents(target))]
+    found: dict[str, Source] = {}
     while waiting:
         name = waiting.pop()
-        if name not in digests and (path := _source(name)):
-            status = path.stat()
-            digests[name], imports = _digest_and_imports(name, path, status.st_mtime_ns, status.st_size)
-            waiting += [each for each in map(names.full, imports) if each not in digests and is_own(each)]
-    listing = "\n".join(f"{names.short(name)} {digest}" for name, digest in sorted(digests.items()))
-    return hashlib.sha256(listing.encode()).hexdigest()[:6] if digests else None
+        if name not in found and (name in followed or is_own(name)) and (source := read(name)):
+            found[name] = source
+            waiting += _imports(name, source)
+    return {name: source for name, source in found.items() if name in edited or name not in built_in()}
+
+
+def edits_built_in(config: Config) -> bool:
+    return not built_in().keys().isdisjoint(sources(config))
 
 
 def check(config: Config) -> None:
     """Fail if the code has changed since the run was configured, for example while it waited in a queue."""
-    if config.code in (None, UNKNOWN) or of_code(config) == config.code:
+    is_recorded = config.code not in (None, UNKNOWN)
+    if of_code(config) == config.code or not (is_recorded or edits_built_in(config)):
         return
     outside = _outside_targets(config)
     missing = [target for target in outside if not any(map(_source, _with_parents(target)))]
@@ -56,8 +84,9 @@ def check(config: Config) -> None:
     if missing:
         problem = f"your code ({modules}) is neither in {Path.cwd()} nor on PYTHONPATH"
         raise RunFailedError(f"{problem}; put it back, or add its folder to PYTHONPATH")
-    problem = f"your code ({modules}, or what it imports) has changed since this run was configured"
-    raise RunFailedError(f"{problem}; type the command again to run the current code")
+    edited = ", ".join(sorted(built_in().keys() & sources(config).keys()))
+    problem = f"your code ({edited or modules or names.PACKAGE}, or what it imports) has changed since this run"
+    raise RunFailedError(f"{problem} was configured; type the command again to run the current code")
 
 
 def own_targets(config: Config) -> set[str]:
@@ -70,15 +99,18 @@ def is_own(name: str) -> bool:
     return not _is_built_in(name) and _is_uninstalled(name)
 
 
+def _used_targets(config: Config) -> set[str]:
+    return set(map(names.full, targets([config.get(group) for group in active_groups(config)])))
+
+
 def _outside_targets(config: Config) -> set[str]:
-    used = targets([config.get(group) for group in active_groups(config)])
-    return {target for target in used if not _is_built_in(target.rpartition(".")[0])}
+    return {target for target in _used_targets(config) if not _is_built_in(target.rpartition(".")[0])}
 
 
 def _is_built_in(name: str) -> bool:
-    top, package, module, *_ = *names.full(name).split("."), "", ""
-    is_listed = package in OURS and (not module or OURS[package] == "*" or module in OURS[package].split())
-    return top == names.PACKAGE and (is_listed or package in ("", "errors"))
+    top, package, module, *_ = *name.split("."), "", ""
+    is_added = package in EXTENDED and module and f"{top}.{package}.{module}" not in built_in()
+    return top == names.PACKAGE and not is_added
 
 
 def _is_uninstalled(name: str) -> bool:
@@ -93,17 +125,30 @@ def _is_uninstalled(name: str) -> bool:
 
 @lru_cache(maxsize=1000)
 def _is_installed(path: Path) -> bool:
-    """Return whether an installer copied a package here, as `pip install --target` does (but not `-e`)."""
-    if {"site-packages", "dist-packages"} & {*path.parts}:
-        return True
-    records = (each.read_text("RECORD") or "" for each in metadata.distributions(path=[str(path.parent)]))
-    copied = (line.partition(",")[0].partition("/")[0] for record in records for line in record.splitlines())
-    return path.name != names.PACKAGE and path.name in copied
+    """Return whether an installer copied a released package here. After `pip install .`, a user's is still theirs."""
+    is_site = bool({"site-packages", "dist-packages"} & {*path.parts})
+    if is_site:  # it has hundreds of records, but few name a folder
+        packages = [metadata.PathDistribution(file.parent) for file in path.parent.glob("*.dist-info/direct_url.json")]
+    else:
+        packages = [*metadata.distributions(path=[str(path.parent)])]
+    for each in packages if path.name != names.PACKAGE else ():
+        if path.name in (line.partition(",")[0].partition("/")[0] for line in _text(each, "RECORD").splitlines()):
+            return "dir_info" not in _text(each, "direct_url.json") or "conda" in _text(each, "INSTALLER")
+    return is_site
+
+
+def _text(package: metadata.Distribution, file: str) -> str:
+    return package.read_text(file) or ""
 
 
 def _with_parents(name: str) -> Iterator[str]:
-    """Yield `a.b.c`, `a.b` and `a`, because importing the first runs all three. Skip this project's packages."""
-    while name and name != names.PACKAGE and names.short(name) not in OURS:
+    """Yield `a.b.c`, `a.b` and `a`, because importing the first runs all three. A public name stands for its module."""
+    top, _, inside = name.partition(".")
+    if top == names.PACKAGE:
+        yield from (f"{top}.{module}" for module, public in distsgd._MODULES.items() if inside in public)
+    if file := models.traits(name).file:
+        yield f"{models.__name__}.{file}"
+    while name and name != names.PACKAGE:
         yield name
         name = name.rpartition(".")[0]
 
@@ -127,18 +172,35 @@ def _source(name: str) -> Path | None:
     return Path(spec.origin) if spec and spec.has_location and spec.origin else None
 
 
+def read(name: str) -> Source | None:
+    """Return a module's file, or None if there is no such module."""
+    if not (path := _built_in_file(name) if name in built_in() else _source(name)):
+        return None
+    status = path.stat()
+    return _read(path, status.st_mtime_ns, status.st_size)
+
+
+_built_in_file = cache(_source)  # looking for it takes longer than the rest
+
+
 @lru_cache(maxsize=1000)
-def _digest_and_imports(name: str, path: Path, changed_ns: int, size: int) -> tuple[str, set[str]]:
-    """Return a module's hash, which ignores line endings and byte-order marks, and the names that it may import."""
-    text, imports = path.read_bytes(), []
-    package = (name if path.name == "__init__.py" else name.rpartition(".")[0]).split(".")
+def _read(path: Path, changed_ns: int, size: int) -> Source:
+    content = path.read_bytes()
     if path.suffix == ".py":
-        text = text.removeprefix(codecs.BOM_UTF8).replace(b"\r\n", b"\n").replace(b"\r", b"\n")
-        with contextlib.suppress(SyntaxError, ValueError):  # the run may never import a broken file
-            for node in ast.walk(ast.parse(text)):
-                if isinstance(node, ast.Import):
-                    imports += [alias.name for alias in node.names]
-                elif isinstance(node, ast.ImportFrom):
-                    above = package[: len(package) - node.level + 1] if node.level else []
-                    imports += [".".join([*above, *filter(None, [node.module]), alias.name]) for alias in node.names]
-    return hashlib.sha256(text).hexdigest(), {parent for each in imports for parent in _with_parents(each)}
+        content = content.removeprefix(codecs.BOM_UTF8).replace(b"\r\n", b"\n").replace(b"\r", b"\n")
+    return Source(path, content, hashlib.sha256(content).hexdigest())
+
+
+@lru_cache(maxsize=1000)
+def _imports(name: str, source: Source) -> set[str]:
+    """Return the names that a module may import."""
+    imports = []
+    package = (name if source.path.name == "__init__.py" else name.rpartition(".")[0]).split(".")
+    with contextlib.suppress(SyntaxError, ValueError):  # the run may never import a broken file
+        for node in ast.walk(ast.parse(source.content)) if source.path.suffix == ".py" else ():
+            if isinstance(node, ast.Import):
+                imports += [alias.name for alias in node.names]
+            elif isinstance(node, ast.ImportFrom):
+                above = package[: len(package) - node.level + 1] if node.level else []
+                imports += [".".join([*above, *filter(None, [node.module]), alias.name]) for alias in node.names]
+    return {parent for each in imports for parent in _with_parents(each)}

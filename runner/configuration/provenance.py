@@ -1,7 +1,7 @@
 """Record which code and data made a run, and explain how it differs from earlier runs with the same settings.
 
 The fingerprints of the code, the graph, the split and the data are part of a run's identity. Installed code and what is
-built in have none. `code_fingerprint`, `graphs`, `samplers` and `data_fingerprint` compute them.
+built in and unedited have none. `code_fingerprint`, `graphs`, `samplers` and `data_fingerprint` compute them.
 `data` names the data in reports.
 """
 
@@ -16,7 +16,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from distsgd.core.conf import names
+from distsgd.core.conf import names, secrets
 from distsgd.core.conf.build import locate, targets
 from distsgd.runner import corrections
 from distsgd.runner.config import select
@@ -24,14 +24,21 @@ from distsgd.runner.configuration import code_fingerprint, data_fingerprint
 from distsgd.runner.configuration.code_fingerprint import is_own, of_code, own_targets
 from distsgd.runner.configuration.graphs import check_graph
 from distsgd.runner.data.files import note
-from distsgd.runner.identity import PROVENANCE, UNKNOWN, chosen, content, flat, following_from_steps
-from distsgd.runner.runs import checkpoints, configured
+from distsgd.runner.errors import ConfigError
+from distsgd.runner.identity import GROUPS, PROVENANCE, UNKNOWN, chosen, content, flat, following_from_steps
+from distsgd.runner.runs import checkpoints, configured, kept_files
+from distsgd.runner.runs.files import read_json, write_json
 from distsgd.runner.runs.folder import RunFolder, group_folders, run_folder
 from distsgd.runner.runs.permissions import exists
 from distsgd.runner.schema import Config
 
 if TYPE_CHECKING:
     from distsgd.runner.data.dataset import Dataset
+
+BY_CONTENT = {"dataset": "data_fingerprint", "topology": "graph_fingerprint", "sampling": "split_fingerprint"}
+"""What these groups make is hashed, whichever files they read."""
+FOUND_BY = "found_by.json"  # in a run without fingerprints
+LARGEST_KEPT = 16 << 20  # bytes
 
 
 def record(config: Config, dataset: Dataset | None) -> None:
@@ -40,32 +47,60 @@ def record(config: Config, dataset: Dataset | None) -> None:
         config["code"] = code
     if dataset is not None:
         data_fingerprint.record(config, dataset)
-    _note_default_files(config)
+    _refuse_default_files(config)
     if not config.rerun:
         _adopt_earlier_run(config)
 
 
-def _note_default_files(config: Config) -> None:
-    """Name the files in the default arguments of a user's method or model. They may be outputs, so none is hashed."""
-    for group in ("algorithm", "model"):
-        if (target := config[group].get("_target_")) not in own_targets(config):
+def _refuse_default_files(config: Config) -> None:
+    """A file that is only a default argument of the user's code may be an input or an output, so we cannot hash it."""
+    own = own_targets(config)
+    for group in (each for each in GROUPS if each not in BY_CONTENT):
+        if (target := (config.get(group) or {}).get("_target_")) not in own:
             continue
         for name, parameter in inspect.signature(locate(target, group)).parameters.items():
             path = parameter.default
             if name not in config[group] and isinstance(path, str | Path) and os.path.isfile(path):  # noqa: PTH113
-                problem = f"an edit of its default file {path} gives no new run"
-                note(f"{group}.{name}: {problem}; if that is an input, type {group}.{name}={path}")
+                problem = f"its default is the file {path}, whose edits would give no new run"
+                remedy = f"type {group}.{name}={path} if that is an input, or else name it inside your code"
+                raise ConfigError(f"{group}.{name}", ..., problem, remedy)
 
 
 def _adopt_earlier_run(config: Config) -> None:
-    """Find the run of a version that did not record the graph, or that recorded no fingerprints at all."""
+    """Find the run of a version that recorded fewer fingerprints. It belongs to the files that first find it."""
+    if code_fingerprint.edits_built_in(config):
+        return
     for keys in (["graph_fingerprint"], ["graph_fingerprint", "code", "data_fingerprint"]):
-        unknown = {key: UNKNOWN for key in keys if config.get(key)}
-        if unknown and not exists(run_folder(config)) and is_reusable(run_folder(config | unknown), config):
-            config.update(unknown)
+        found = {key: config[key] for key in keys if config.get(key)}
+        earlier = config | dict.fromkeys(found, UNKNOWN)
+        if not found or exists(run_folder(config)) or not is_reusable(folder := run_folder(earlier), config):
+            continue
+        if (read_json(folder / FOUND_BY) or found) == found:
+            config.update(earlier)
+            if not config.dry_run:
+                with contextlib.suppress(OSError):  # another user's run
+                    write_json(folder / FOUND_BY, found)
     if config.graph_fingerprint == UNKNOWN:
         problem = "an earlier version made this run and did not record its graph; rerun=true runs it again"
         note(f"topology={chosen(config, 'topology')}: {problem}")
+
+
+def keep_files(config: Config) -> None:
+    """Copy the user's code and the small files that the settings name, except for the data, to the results folder."""
+    results_dir, sources = Path(config.results_dir).expanduser(), code_fingerprint.sources(config)
+    if config.code and config.code == code_fingerprint.of_sources(sources):
+        files = {}
+        for name, (path, content, _) in sources.items():
+            *folders, last = names.short(name).split(".")
+            files[str(Path(*folders, *[last] * (path.stem == "__init__"), path.name))] = content
+        kept_files.keep(results_dir, config.code, files)
+    for group in (each for each in GROUPS if each != "dataset"):
+        if (fingerprint := config.get(BY_CONTENT.get(group, "data_fingerprint"))) in (None, UNKNOWN):
+            continue
+        for key, value in flat(config.get(group) or {}):
+            is_input = isinstance(value, str) and not secrets.is_name(key.removesuffix("_file").removesuffix("_path"))
+            if is_input and os.path.isfile(path := Path(value).expanduser()) and path.stat().st_size <= LARGEST_KEPT:  # noqa: PTH113
+                kept_files.keep(results_dir, fingerprint, {f"{group}/{path.name}": path.read_bytes()})
 
 
 def check(config: Config) -> None:

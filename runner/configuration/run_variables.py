@@ -93,16 +93,6 @@ def seen(config: Config) -> dict[str, str]:
     return _recorded(os.environ) | {name: os.environ[name] for name in _own(config) if name in os.environ}
 
 
-def differences(before: Mapping[str, str], now: Mapping[str, str]) -> str:
-    """Describe how variables have changed.
-
-    >>> differences({"NCCL_ALGO": "Ring"}, {"NCCL_ALGO": "Ring", "NCCL_IB_DISABLE": "1"})
-    'NCCL_IB_DISABLE was unset and is now 1'
-    """
-    names = sorted(name for name in {*before, *now} if before.get(name) != now.get(name))
-    return ", ".join(f"{name} was {before.get(name, 'unset')} and is now {now.get(name, 'unset')}" for name in names)
-
-
 def _own(config: Config) -> dict[str, str]:
     return config.launcher.get("variables") or {}
 

@@ -1,28 +1,25 @@
 """The runs of a command before they start: their titles on the terminal, and their folders."""
 
-import contextlib
 import platform
 import shlex
 import shutil
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
-from importlib import metadata
+from functools import cache
 from pathlib import Path
 from typing import Self
 
 from rich.console import Console
 
-from distsgd.core.conf import names
-from distsgd.core.conf.build import targets
 from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.runner import version
 from distsgd.runner.config import freeze
 from distsgd.runner.configuration import changed_defaults, provenance, run_variables
 from distsgd.runner.errors import UnwritableError
 from distsgd.runner.identity import method_name
-from distsgd.runner.runs import checkpoints, configured, meeting, saved_model
-from distsgd.runner.runs.files import Row, read_json, write_json, write_text, writing
+from distsgd.runner.runs import checkpoints, meeting, saved_model
+from distsgd.runner.runs.files import Row, write_json, write_text, writing
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.run import damage
 from distsgd.runner.schema import Cell, Config
@@ -94,19 +91,7 @@ def finished_before(folder: Path, config: Config) -> str:
     message = "already finished, skipped (rerun=true runs it again)"
     if provenance.is_unknown(config):
         message += NO_PROVENANCE
-    if changes := _changed_variables(RunFolder(folder).environment_file, config):
-        message += f"; warning: it ran with other variables ({changes}), and another results_dir keeps both runs"
     return message
-
-
-def _changed_variables(environment_file: Path, config: Config) -> str:
-    """Compare this command's variables with those in the environment.json of an earlier one."""
-    with contextlib.suppress(OSError, ValueError, LookupError, AttributeError, TypeError):  # the files may be damaged
-        if (before := (read_json(environment_file) or {}).get("variables")) is not None:
-            return run_variables.differences(before, run_variables.asked(config))
-        earlier = Config(configured.part(RunFolder(environment_file.parent).config_file, "launcher"))
-        return run_variables.differences(run_variables.in_settings(earlier), run_variables.in_settings(config))
-    return ""
 
 
 def beginning(folder: Path, config: Config, last: Row | None) -> str:
@@ -114,9 +99,7 @@ def beginning(folder: Path, config: Config, last: Row | None) -> str:
     if last is None:
         return provenance.succeeds(folder, config) or changed_defaults.explanation(folder, config)
     newer = ", or from another machine's newer state" * bool(config.launcher.rendezvous and config.is_elastic)
-    note = f"resumes from step {last['step']}{newer}{NO_PROVENANCE if provenance.is_unknown(config) else ''}"
-    changes = _changed_variables(folder / "environment-1.json", config)
-    return f"{note}; warning: it began with other variables ({changes})" if changes else note
+    return f"resumes from step {last['step']}{newer}{NO_PROVENANCE if provenance.is_unknown(config) else ''}"
 
 
 def open_folder(
@@ -157,6 +140,7 @@ def open_folder(
             run.evaluating_file.unlink(missing_ok=True)
             if run.environment_file.exists():  # keep that of the earlier attempt
                 run.environment_file.rename(folder / f"environment-{len(list(folder.glob('environment*.json')))}.json")
+        provenance.keep_files(config)
         write_text(run.overrides_file, "".join(f"{override}\n" for override in overrides))
         write_json(run.environment_file, environment(config))
         write_text(run.config_file, freeze(config))  # from here on the folder is listed as a run
@@ -173,11 +157,15 @@ def environment(config: Config) -> Row:
     from distsgd.runner.training.process import describe_machine
 
     machine, (commit, dirty) = {**describe_machine()}, version.commit()
-    packages = {target.partition(".")[0] for target in targets(config)}
-    packages |= {"transformers", "peft", "timm"} if config.fine_tunes else set()
-    for package in sorted({"torchvision", *packages} - {"torch", names.PACKAGE, *names.ROOMS}):
-        with contextlib.suppress(metadata.PackageNotFoundError):
-            machine[package] = metadata.version(package)
+    packages = _installed_packages()
+    machine |= {"torchvision": packages.get("torchvision"), "packages": packages}
     machine["variables"] = run_variables.asked(config)
     command = {"host": platform.node(), "command": shlex.join(sys.argv), "working_folder": str(Path.cwd())}
     return machine | command | {"distsgd": version.VERSION, "commit": commit, "dirty": dirty}
+
+
+@cache
+def _installed_packages() -> dict[str, str]:
+    """Return all versions, from the names of the packages' records. Opening these would take 100 times as long."""
+    records = (path.stem.rpartition("-") for place in reversed(sys.path) for path in Path(place).glob("*.dist-info"))
+    return dict(sorted({name.lower(): version for name, _, version in records}.items()))

@@ -13,8 +13,11 @@ from itertools import count
 from pathlib import Path, PosixPath, PurePath, PurePosixPath
 
 import distsgd
+from distsgd.core.conf import secrets
 from distsgd.runner.errors import ConfigError, require
+from distsgd.runner.identity import PROVENANCE, flat
 from distsgd.runner.machine import locks
+from distsgd.runner.runs import configured, kept_files
 from distsgd.runner.runs.files import read_json, write_output
 from distsgd.runner.runs.run import damage
 
@@ -47,7 +50,7 @@ def archive_of(folder: Path) -> Path:
 
 def is_code(folder: PurePath) -> bool:
     """Return whether this is code/<fingerprint>, which holds one version of the user's files and no run."""
-    return folder.parent.name == "code" and re.fullmatch("[0-9a-f]{6}", folder.name) is not None
+    return folder.parent.name == kept_files.FOLDER and re.fullmatch("[0-9a-f]{6}", folder.name) is not None
 
 
 def opened(archive: Path) -> dict[KeptPath, list[str]]:
@@ -72,7 +75,8 @@ def write(archive: Path, place: Path, folders: Iterable[Path], results_dir: Path
         by_code = {}  # one run for each version of the user's files
         for folder in sorted(folders):
             _add_run(files, PurePosixPath(folder.relative_to(place)), folder)
-            by_code[PurePosixPath("code", str((read_json(folder / "summary.json") or {}).get("code")))] = folder
+            summary = read_json(folder / "summary.json") or {}
+            by_code |= {PurePosixPath(kept_files.FOLDER, str(summary.get(key))): folder for key in PROVENANCE}
         for code in filter(is_code, by_code):
             files = _code_files(code, by_code[code], results_dir) | files
         packed = io.BytesIO()
@@ -109,6 +113,7 @@ def _add_run(files: Files, inside: PurePosixPath, folder: Path) -> None:
 
 
 def _run_files(folder: Path) -> Files:
+    _refuse_secret(folder)
     files = {}
     for name in FILES:
         with contextlib.suppress(FileNotFoundError):
@@ -117,6 +122,17 @@ def _run_files(folder: Path) -> Files:
         shared = {key: value for key, value in environment.items() if key not in PRIVATE}
         files["environment.json"] = f"{json.dumps(shared, indent=2)}\n".encode()
     return files
+
+
+def _refuse_secret(folder: Path) -> None:
+    """Releases up to 9d4f8c29 stored the values of secrets."""
+    try:
+        settings = flat(configured.read_only(folder / "config.yaml"))
+    except ValueError:
+        return
+    remedy = "make the run again with a reference such as '${oc.env:NAME}', and leave this one out with --where"
+    for key, value in settings:
+        require(not secrets.is_exposed(key, value), folder, ..., f"its setting {key} holds a secret", remedy)
 
 
 def _code_files(code: PurePosixPath, folder: Path, results_dir: Path | None) -> Files:

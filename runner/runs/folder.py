@@ -16,7 +16,7 @@ from typing import Any
 
 from omegaconf import OmegaConf
 
-from distsgd.core.conf import names
+from distsgd.core.conf import names, secrets
 from distsgd.core.conf.build import renamed
 from distsgd.runner.errors import ConfigError, UnwritableError, require
 from distsgd.runner.identity import chosen, identity
@@ -62,7 +62,8 @@ class RunFolder:
         return self.log_folder / f"rank-{rank:05d}.error.json"
 
     def write_error(self, rank: int, text: str, traceback: str, *, by_method: bool = False) -> None:
-        report = {"rank": rank, "time": time.time(), "error": text, "traceback": traceback}
+        report = {"rank": rank, "time": time.time(), "error": secrets.removed(text)}
+        report["traceback"] = secrets.removed(traceback)
         write_json(self.error_file(rank), report | ({"by_method_of": self.path.name} if by_method else {}))
 
     def raised(self) -> str | None:
@@ -103,14 +104,14 @@ class RunFolder:
 
     def write_state(self, status: str, reason: str | None = None, **more: Any) -> None:
         path, updated = self.state_file, datetime.now(UTC).isoformat(timespec="seconds")
-        state = {"status": status, "reason": reason, "updated": updated, **more}
+        state = {"status": status, "reason": reason and secrets.removed(reason), "updated": updated, **more}
         try:
             write_json(path, state)
         except UnwritableError:
             if not path.exists():
                 raise
             # A full disk has no room for another file, so overwrite the block that this one already has.
-            text = json.dumps(state | {"reason": reason and reason.partition("\n")[0][: BLOCK // 16]})
+            text = json.dumps(state | {"reason": reason and state["reason"].partition("\n")[0][: BLOCK // 16]})
             with writing(path), path.open("r+", encoding="utf-8") as file:
                 file.write(text + "\n")
                 file.truncate()

@@ -5,10 +5,11 @@ import math
 import re
 from collections.abc import Callable, Container
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import Any
 
+from distsgd.core.conf.secrets import is_exposed
 from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.core.text import read_text
 from distsgd.runner.identity import PROVENANCE, identity, method, named_today
@@ -97,6 +98,7 @@ class Run:
             values = {key: found.get(key) for key in (*_TEXTS, *COUNTS, "epochs") if is_scalar(found.get(key))}
             values |= {key: found[key] for key in _OPTIONAL_TEXTS if isinstance(found.get(key), str)}
         values |= {key: as_meant(values[key]) for key in ("lr", "epochs", "variant", "settings") if key in values}
+        values |= {key: _without_secrets(values[key]) for key in ("variant", "settings") if values.get(key)}
         algorithm = str(values.get("algorithm") or "?")
         variant = "" if values.get("variant") is None else named_today(algorithm, values["variant"])
         scale = re.search(r"/(?:trial_)?(?:tuning_)?(paper|timing|virtual|laptop)$", values.get("experiment") or "")
@@ -120,6 +122,13 @@ class Run:
         if has_optimum(summary):
             values |= {key: None for key in values if key.startswith("top1") or key in ("dataset", "model")}
         return values | own_scores(values)
+
+
+@lru_cache(maxsize=1000)
+def _without_secrets(settings: str) -> str:
+    """Hide the secrets that releases up to 9d4f8c29 have stored among "a=1, b=2"."""
+    parts = (each.partition("=") for each in settings.split(", "))
+    return ", ".join(key + sign + ("REMOVED" if is_exposed(key, value) else value) for key, sign, value in parts)
 
 
 def own_scores(values: Row, settings: Row | None = None) -> Row:

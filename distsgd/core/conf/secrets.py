@@ -19,7 +19,7 @@ _SELF_EVIDENT = re.compile(
     r"|(?:(?<=[?&]token=)|(?<=[?&]access_token=)|(?<=[?&]sig=)|(?<=Signature=))[\w%.+/=-]{12,}"
     r"|\b(?:hf|ghp|gho|github_pat|wandb_v1)_(?=\w*[A-Z])[A-Za-z0-9]{20,}\w*"
 )
-_ASSIGNED = re.compile(r"""(\w+)["'\]]*\s*(?::\s*str\s*)?[=:]\s*["']([^\s"'{$]{12,})["']""")
+_ASSIGNED = re.compile(r"""\b(\w{1,80})["'\]]*\s*(?::\s*str\s*)?[=:]\s*["']([^\s"'{$]{12,})["']""")
 
 
 def is_name(name: str) -> bool:

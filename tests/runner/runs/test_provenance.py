@@ -13,7 +13,6 @@ from harness import configure
 from PIL import Image
 
 from distsgd.runner.configuration import code_fingerprint, data_fingerprint, provenance
-from distsgd.runner.configuration.code_fingerprint import OURS
 from distsgd.runner.data.dataset import InMemory
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.identity import GROUPS, UNKNOWN, identity
@@ -89,14 +88,10 @@ def test_a_process_refuses_code_that_has_changed_since_its_run_was_asked_for(pac
 
 
 def test_only_the_modules_that_came_with_this_project_are_its_own():
-    for package in ("algorithms", "models"):
-        modules = {path.stem for path in (ROOT / package).glob("[a-z]*") if path.suffix == ".py" or path.is_dir()}
-        built_in = {name for name in modules if not code_fingerprint.is_own(f"distsgd.{package}.{name}")}
-        assert built_in == {*OURS[package].split()}
     mine, ours = {"_target_": "distsgd.algorithms.mine.Mine"}, {"_target_": "distsgd.models.mlp"}
     assert code_fingerprint.own_targets(naming(algorithm=mine, model=ours)) == {mine["_target_"]}
-    assert not code_fingerprint.is_own("models")
-    assert code_fingerprint.is_own("algorithms.rates")
+    assert not code_fingerprint.is_own("distsgd.models")
+    assert code_fingerprint.is_own("distsgd.algorithms.rates")
 
 
 class Wrapped:
@@ -158,7 +153,7 @@ def test_other_data_make_another_run_wherever_they_lie(tmp_path):
     assert identity(birds) == identity(copy) != identity(flowers)
 
     # A run from an older version has the same settings but no fingerprints.
-    old = {key: value for key, value in birds.items() if key not in ("data", "data_fingerprint")}
+    old = Config({key: value for key, value in birds.items() if key not in ("data", "data_fingerprint")})
     open_folder(run_folder(old), old, [])
     write_json(run_folder(old) / "summary.json", {})
     again = of("birds")
@@ -213,7 +208,7 @@ def test_what_has_changed_since_the_earlier_run_is_said(tmp_path):
 
 
 def test_the_fingerprint_of_ordinary_code_is_as_released(package):
-    assert provenance.of_code(dict(MINE)) == "e1c766"
+    assert provenance.of_code(MINE) == "e1c766"
 
 
 @pytest.mark.parametrize(

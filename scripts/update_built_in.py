@@ -1,0 +1,29 @@
+"""Record the digests of the built-in methods, models and schedules in runner/configuration/built_in.json.
+
+    python scripts/update_built_in.py
+
+A run that uses a module with another digest is a new run. So run this only if your edit keeps all results, or if it
+has an entry in runner/corrections.py. It takes the files that git tracks.
+"""
+
+import json
+import subprocess
+from pathlib import Path
+
+from distsgd.runner.configuration.code_fingerprint import BUILT_IN, EXTENDED, IN_EVERY_RUN, read
+
+ROOT = Path(__file__).parents[1]
+OF_RUNNER = ("schedules", "layered", "data.sampling")
+
+
+def digests_now() -> dict[str, str]:
+    """Leave out the packages' own `__init__.py`, to which users add their rows."""
+    files = subprocess.check_output(["git", "ls-files", *(f"{each}/*.py" for each in EXTENDED)], cwd=ROOT, text=True)
+    inside = {path.removesuffix(".py").removesuffix("/__init__").replace("/", ".") for path in files.split()}
+    inside = (inside - {*EXTENDED}) | {f"runner.{name}" for name in OF_RUNNER}
+    modules = sorted({*IN_EVERY_RUN, *(f"distsgd.{name}" for name in inside)})
+    return {name: source.digest[:12] for name in modules if (source := read(name))}
+
+
+if __name__ == "__main__":
+    BUILT_IN.write_text(json.dumps(digests_now(), indent=0) + "\n")
