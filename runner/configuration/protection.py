@@ -67,12 +67,12 @@ def check_connections(config: Config) -> None:
         problem = f"{chosen(config, 'algorithm')} is asynchronous, so it needs gloo, which takes no secret and any port"
         require(is_bare(config), SETTING, place, problem, f"use a synchronous method, or HOST:PORT with {OPEN}")
         remedy = f"use a synchronous method, or add {OPEN} inside a VPN or a network that you trust"
-        require(config.launcher.open, SETTING, place, f"{problem}, so {exposed}", remedy)
+        require(config.launcher.open, "launcher.open", False, f"{problem}, so {exposed}", remedy)
     elif not config.launcher.open:
         secret = os.environ.get(tls.VARIABLE, "").strip()
         lack = f"has fewer than {tls.SHORT_SECRET} characters" if secret else "is not set"
-        problem = f"needs a secret, or {exposed}, but {tls.VARIABLE} {lack}"
+        problem = f"{lack}, so with {SETTING}={place} {exposed}"
         remedy = f"{tls.NEW_SECRET}. In a network that you trust, you may add {OPEN} instead"
-        require(len(secret) >= tls.SHORT_SECRET, SETTING, place, problem, remedy)
+        require(len(secret) >= tls.SHORT_SECRET, tls.VARIABLE, ..., problem, remedy)
     if tls.has_secret() and config.backend == "nccl" and not config.is_elastic:
         note(f"{tls.VARIABLE} is set, so messages between workers go through the host with TLS, not over NCCL")

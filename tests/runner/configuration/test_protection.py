@@ -105,7 +105,7 @@ def test_a_program_loses_only_its_secrets():
 def test_several_machines_need_a_secret_unless_the_run_is_open(place, secret, monkeypatch):
     line = (*MACHINES, f"launcher.rendezvous={place}")
     monkeypatch.setenv("DISTSGD_SECRET", secret)
-    with refused("launcher.rendezvous", place, mentions="launcher.open=true"):
+    with refused("DISTSGD_SECRET", mentions=(place, "launcher.open=true")):
         configure(*line)
     opened = configure(*line, "launcher.open=true")
     monkeypatch.setenv("DISTSGD_SECRET", VALUE)
@@ -114,6 +114,6 @@ def test_several_machines_need_a_secret_unless_the_run_is_open(place, secret, mo
 
 def test_an_asynchronous_method_cannot_be_protected_so_its_run_must_be_open(monkeypatch):
     monkeypatch.setenv("DISTSGD_SECRET", VALUE)
-    with refused("launcher.rendezvous", mentions="launcher.open=true"):
+    with refused("launcher.open", mentions="launcher.open=true"):
         configure(*MACHINES, "algorithm=adpsgd")
     configure(*MACHINES, "algorithm=adpsgd", "launcher.open=true")
