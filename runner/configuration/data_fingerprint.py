@@ -98,7 +98,7 @@ def _check_split(config: Config, dataset: Dataset) -> None:
 
 def load_checked(config: Config, rank: int = 0) -> Dataset:
     """Load the data in a process of a run, which may have waited in a queue or a sweep. Rank 0 calls `check_data`."""
-    names.install()  # a user's code may import short names at any time
+    names.install()  # a user's code may import its own `models` at any time
     dataset = load_dataset(config.dataset, default_loaders(config))
     if rank == 0 and hasattr(dataset, "fingerprint"):
         check_data(config, dataset)

@@ -59,7 +59,7 @@ def make_task(config: Config, device: torch.device, rank: int = 0) -> tuple[Data
 
 
 def make_algorithm(config: Config) -> Algorithm:
-    names.install()  # a user's code may import short names at any time
+    names.install()  # a user's code may import its own `models` at any time
     node = {key: value for key, value in method_as_begun(config).items() if key not in RUNNER_KEYS}
     algorithm = build(node, "algorithm")
     if not hasattr(algorithm, "run") or not hasattr(algorithm, "topology"):

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from distsgd.core.open_files import allow_many
-from distsgd.runner.errors import HaltedError, QueueError
-from distsgd.runner.launchers import queue, rendezvous
+from distsgd.runner.errors import HaltedError
+from distsgd.runner.launchers import rendezvous
 from distsgd.runner.launchers.slurm_environment import AGAIN, UNTIL_KILLED_S, attempt, job_id
 from distsgd.runner.machine.halting import SIGNALS
 from distsgd.runner.machine.memory import kept_until_exit
@@ -98,9 +98,8 @@ class WorkerTask(SlurmTask):
 
 
 def _describe_attempt(folder: Path) -> None:
-    if AGAIN in os.environ:
-        step = max(checkpoints.steps(folder), default=0)
-        write_json(Path(os.environ[AGAIN] + ATTEMPT), {"folder": str(folder), "step": step, "time": time.time()})
+    step = max(checkpoints.steps(folder), default=0)
+    write_json(Path(os.environ[AGAIN] + ATTEMPT), {"folder": str(folder), "step": step, "time": time.time()})
 
 
 def _give_way(folder: Path, rank: int, halted: HaltedError, *, requeue: bool) -> None:
@@ -112,23 +111,11 @@ def _give_way(folder: Path, rank: int, halted: HaltedError, *, requeue: bool) ->
         else:
             run.write_state("queued", f"{halted}; resumes when SLURM restarts it", halted=str(halted), **attempt())
             if time_limit:
-                _requeue(run, halted)
+                Path(os.environ[AGAIN]).touch()  # the batch script requeues, because a container has no scontrol
     if not time_limit:
         time.sleep(UNTIL_KILLED_S)
     sys.stdout.flush()
     os._exit(0 if requeue else 1)  # after status 0, srun lets the other tasks finish
-
-
-def _requeue(run: RunFolder, halted: HaltedError) -> None:
-    """Ask the batch script to requeue the job, because a task in a container has no scontrol."""
-    if AGAIN in os.environ:
-        Path(os.environ[AGAIN]).touch()
-        return
-    try:
-        queue.requeue(job_id())  # the first release's batch scripts leave this to rank 0
-        time.sleep(UNTIL_KILLED_S)
-    except QueueError as error:
-        run.write_state("interrupted", f"{not_again(job_id(), str(error))}; {halted}", **attempt())
 
 
 def not_again(job: str, why: str) -> str:

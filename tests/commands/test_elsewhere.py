@@ -23,7 +23,7 @@ def test_inside_another_checkout(tmp_path: Path) -> None:
     (tmp_path / "runner/ledger.yaml").touch()
     (tmp_path / "conf" / "model").mkdir(parents=True)
     (tmp_path / "conf" / "model" / "mine.yaml").write_text("_target_: my_network.build\n")
-    (tmp_path / "my_network.py").write_text("import models\n\n\ndef build(**task):\n    return models.mlp(**task)\n")
+    (tmp_path / "my_network.py").write_text("from distsgd.models import mlp as build\n")
     done = type_in("model=mine", "nodes=2", *SMALL[:2], "--config-dir", "conf", cwd=tmp_path)
     assert (done.status, done.stderr) == (0, "")
     assert content(the_run(tmp_path) / "summary.json")["model"] == "mine"
@@ -41,7 +41,7 @@ def test_in_a_project_whose_modules_have_the_names_of_ours(tmp_path: Path) -> No
     (tmp_path / "runner.py").write_text("HIDDEN = 24\n")
     (tmp_path / "models/__init__.py").write_text('raise SystemExit("nobody has named it")\n')
     (tmp_path / "algorithms/mine.py").write_text(
-        "from algorithms.allreduce import AllReduce\n\n\nclass Mine(AllReduce):\n    pass\n"
+        "from distsgd.algorithms.allreduce import AllReduce\n\n\nclass Mine(AllReduce):\n    pass\n"
     )
     small = [word for word in SMALL if not word.startswith("model.")]
     typed = ("algorithm._target_=algorithms.mine.Mine", "nodes=2", *small)

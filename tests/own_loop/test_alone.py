@@ -8,7 +8,7 @@ import pytest
 ABSENT = "hydra omegaconf pandas matplotlib torchvision submitit scipy rich typer pyroute2 distsgd.runner"
 WITHOUT = f"import sys; sys.modules.update(dict.fromkeys({ABSENT.split()}))\n"
 MINE = """
-from algorithms.stepwise import LocalSteps  # the first release's name
+from distsgd.algorithms.stepwise import LocalSteps
 
 class Mine(LocalSteps):
     pass

@@ -2,6 +2,7 @@
 
 import io
 import os
+import re
 import subprocess
 import tarfile
 from pathlib import Path
@@ -20,6 +21,12 @@ def numbers(run):
     *rows, evaluations = continued.numbers(run)
     new = "train_loss", "top5_"
     return [*rows, [{key: value for key, value in row.items() if not key.startswith(new)} for row in evaluations]]
+
+
+def upgrade_imports(folder: Path) -> None:
+    """Take the upgrade step of CHANGELOG.md in the file that a user wrote for the first release."""
+    file = folder / "my_method.py"
+    file.write_text(re.sub(r"from (algorithms|runner)\b", r"from distsgd.\1", file.read_text()))
 
 
 def written_by(commit: str) -> tarfile.TarFile:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from releases import FIRST, numbers, unpack
+from releases import FIRST, numbers, unpack, upgrade_imports
 from typed import REPORTS, RUNS, said
 
 from distsgd.runner import experiments
@@ -49,6 +49,7 @@ def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def record(released: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     """What the release said; the current directory is a copy of the folder in which it ran."""
     shutil.copytree(released, tmp_path, dirs_exist_ok=True)
+    upgrade_imports(tmp_path)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", [*sys.path])
     found: dict[str, Any] = json.loads((tmp_path / "record.json").read_text())

@@ -16,7 +16,7 @@ from archived import RUNS, SAVED_STEP, STEPS, Loop
 from buckets import server, url
 from continued import numbers
 from rank_pool import run_processes
-from releases import FIFTH, FOURTH, RELEASES, SEVENTH, SIXTH, THIRD, written_by
+from releases import FIFTH, FOURTH, RELEASES, SEVENTH, SIXTH, THIRD, upgrade_imports, written_by
 from safetensors.torch import load_file
 from typed import said
 
@@ -36,6 +36,7 @@ pytestmark = [pytest.mark.multiproc, pytest.mark.slow, pytest.mark.gate]
 @pytest.fixture(autouse=True)
 def _in_the_users_folder(commit, tmp_path, monkeypatch):
     shutil.copytree(Path(__file__).parent / "users", tmp_path, dirs_exist_ok=True)
+    upgrade_imports(tmp_path)
     with written_by(commit) as files:
         files.extractall(tmp_path, filter="data")
     monkeypatch.chdir(tmp_path)

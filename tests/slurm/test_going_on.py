@@ -99,10 +99,8 @@ def test_a_job_that_hits_its_time_limit_resumes(slurm: Path) -> None:
 
 
 def test_only_the_signalled_run_of_a_sweep_restarts(slurm: Path) -> None:
-    """Job 1 imitates the first release, whose batch scripts leave requeueing to rank 0."""
     typed = ("-m", "nodes=1", "gpus_per_node=1", "device=cpu", "model.hidden=[8]", "epochs=100000", "seed=0,1,2")
-    old = 'launcher.setup=["[ $SLURM_ARRAY_TASK_ID != 1 ] || unset DISTSGD_AGAIN"]'
-    done = type_in(*typed, *ON_SLURM, old, cwd=slurm)
+    done = type_in(*typed, *ON_SLURM, cwd=slurm)
     assert done.status == 0, done.stderr
     cells = sorted(runs(slurm), key=job)
     for run in cells:

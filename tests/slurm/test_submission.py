@@ -102,7 +102,7 @@ def test_submitted_and_returned(slurm: Path) -> None:
 
 def test_code_edits_do_not_affect_queued_jobs(slurm: Path) -> None:
     """A queued job ignores edits to YAML files. With a snapshot, it also ignores edits to the user's code."""
-    code = "from dataclasses import dataclass\nfrom algorithms.local_sgd import LocalSGD\nimport helper\n\n\n"
+    code = "from dataclasses import dataclass\nfrom distsgd.algorithms.local_sgd import LocalSGD\nimport helper\n\n\n"
     code += "@dataclass\nclass Mine(LocalSGD):\n    period: int = helper.PERIOD\n"
     (slurm / "mine.py").write_text(code)
     (slurm / "helper.py").write_text("PERIOD = 8\n")
@@ -121,7 +121,7 @@ def test_code_edits_do_not_affect_queued_jobs(slurm: Path) -> None:
 
 
 def test_without_a_snapshot_the_tasks_find_the_users_own_algorithm_too(slurm: Path) -> None:
-    (slurm / "mine.py").write_text("from algorithms.allreduce import AllReduce as Mine\n")
+    (slurm / "mine.py").write_text("from distsgd.algorithms.allreduce import AllReduce as Mine\n")
     (slurm / "random.py").write_text("raise RuntimeError('not the one of the standard library')\n")
     option = slurm / "conf/algorithm/mine.yaml"
     option.parent.mkdir(parents=True)

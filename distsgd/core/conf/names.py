@@ -1,13 +1,11 @@
-"""Keep short module names working: `algorithms.sgp.SGP` means `distsgd.algorithms.sgp.SGP`.
+"""Short `_target_`s: `algorithms.sgp.SGP` means `distsgd.algorithms.sgp.SGP`.
 
-In the first release, `algorithms`, `models` and `runner` were top-level packages. Configurations, checkpoints, queued
-jobs and users' files still use those names. If the user has a module of the same name, theirs wins.
+Identities hash the short form, and stored files have it. If the user has a module of the same name, theirs wins.
 """
 
-import importlib.util
 import pkgutil
 import sys
-from importlib.abc import Loader, MetaPathFinder
+from importlib.abc import MetaPathFinder
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 from types import ModuleType
@@ -48,7 +46,7 @@ def _has(target: str) -> bool:
 
 
 def load(target: str) -> Any:
-    """Import a user's object. Its module may import short names, but the process keeps its own import hooks."""
+    """Import a user's object, and leave the process's import hooks as they were."""
     was_installed = FINDER in sys.meta_path
     install()
     try:
@@ -59,22 +57,15 @@ def load(target: str) -> Any:
 
 
 def install() -> None:
-    """Make the short names importable in this process. Only the runner's processes keep them so."""
-    if sys.meta_path[0] is not FINDER:  # in a job it starts out last: see runner.launchers.queued_before
-        sys.meta_path[:] = [FINDER, *(each for each in sys.meta_path if each is not FINDER)]
+    """Let the user's `algorithms`, `models` and `runner` be imported. Only the runner's processes keep it so."""
+    if FINDER not in sys.meta_path:
+        sys.meta_path.insert(0, FINDER)
 
 
 def _theirs(name: str) -> ModuleSpec | None:
     """Find the user's module of this name. Plain folders and other checkouts of this project do not count."""
     found = _outside(name)
     return found if found is not None and found.loader is not None else None
-
-
-def _ours(name: str) -> ModuleSpec | None:
-    try:
-        return importlib.util.find_spec(f"{PACKAGE}.{name}")
-    except ModuleNotFoundError:  # the parent package does not exist
-        return None
 
 
 def _outside(name: str) -> ModuleSpec | None:
@@ -86,31 +77,17 @@ def _outside(name: str) -> ModuleSpec | None:
         return None
 
 
-class _Moved(MetaPathFinder, Loader):
-    """Imports a module of this project by its short name. Both names give the same module object."""
-
-    def __init__(self) -> None:
-        self.specs: dict[str, ModuleSpec | None] = {}
+class _UsersOwn(MetaPathFinder):
+    """An editable installation puts our checkout on sys.path, where its folders would hide the user's modules."""
 
     def find_spec(self, name: str, path: Any = None, target: ModuleType | None = None) -> ModuleSpec | None:
         if name.partition(".")[0] not in ROOMS:
             return None
-        others = [finder for finder in sys.meta_path if finder not in (self, PathFinder)]
-        theirs = _theirs(name) or next(filter(None, (each.find_spec(name, path, target) for each in others)), None)
-        if theirs is not None or (ours := _ours(name)) is None:
-            return theirs or _outside(name)
-        spec = ModuleSpec(name, self, origin=ours.origin)
-        spec.submodule_search_locations, spec.has_location = ours.submodule_search_locations, ours.has_location
-        return spec
-
-    def create_module(self, spec: ModuleSpec) -> ModuleType:
-        module = importlib.import_module(f"{PACKAGE}.{spec.name}")
-        self.specs[spec.name] = module.__spec__  # the import system is about to overwrite it
-        return module
-
-    def exec_module(self, module: ModuleType) -> None:
-        assert module.__spec__ is not None
-        module.__spec__ = self.specs.pop(module.__spec__.name)
+        others = (each.find_spec(name, path, target) for each in sys.meta_path if each not in (self, PathFinder))
+        found = _theirs(name) or next(filter(None, others), None) or _outside(name)
+        if found is None and name in ROOMS:
+            raise ModuleNotFoundError(f"No module named '{name}'; did you mean {PACKAGE}.{name}?", name=name)
+        return found
 
 
-FINDER = _Moved()
+FINDER = _UsersOwn()

@@ -1,4 +1,4 @@
-"""A user's own method, graph, network and data, written for the release. It never changes: new code has to run it."""
+"""A user's own method, graph, network and data, written for the first release. See `releases.upgrade_imports`."""
 
 from __future__ import annotations
 

@@ -10,10 +10,8 @@ from fake_slurm import FakeSlurm
 from test_jobs import judge, say, submitted
 
 from distsgd.runner.errors import HaltedError
-from distsgd.runner.launchers import jobs, slurm_task
+from distsgd.runner.launchers import slurm_task
 from distsgd.runner.launchers.slurm import TEARDOWN
-from distsgd.runner.runs.files import read_json
-from distsgd.runner.runs.folder import RunFolder
 
 HALTED = HaltedError(7, signal.SIGUSR2)
 
@@ -77,26 +75,3 @@ def test_where_slurm_refuses_the_script_says_so(tmp_path: Path, slurm: FakeSlurm
     folder = submitted(tmp_path)
     say(tmp_path, done.stderr)
     assert judge(folder) == ("interrupted", slurm_task.not_again("4", "disabled for job 4"))
-
-
-def test_under_the_script_of_the_first_release_the_first_task_does_it(
-    tmp_path: Path, slurm: FakeSlurm, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.delenv(slurm_task.AGAIN)  # that script names no file, and ends with its tasks
-    folder = submitted(tmp_path, "4_1")
-    leave(folder, rank=1)
-    assert slurm.asked("scontrol") == []
-    leave(folder)
-    assert slurm.asked("scontrol") == ["requeue 4_1"]
-    assert RunFolder(folder).status() == "queued"
-
-    RunFolder(folder).write_state("running")
-    (slurm.folder / "scontrol").unlink()
-    monkeypatch.setenv("PATH", str(slurm.folder))  # as in a container
-    leave(folder)
-    state = read_json(folder / "state.json") or {}
-    told = "job 4_1 could not be requeued (scontrol cannot be started: No such file or directory); "
-    told += "`experiments resubmit` resumes the run; stopped at step 7, after SIGUSR2"
-    assert (state["status"], state["reason"]) == ("interrupted", told)
-    jobs.settle([folder])
-    assert read_json(folder / "state.json") == state

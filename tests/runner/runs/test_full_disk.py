@@ -14,6 +14,7 @@ from distsgd.runner.launchers.planned_runs import open_folder
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.files import RowWriter, read_json, unwritable, write_json
 from distsgd.runner.runs.folder import RunFolder, check_writable
+from distsgd.runner.schema import Config
 
 NO_ROOM = r"cannot be written \(No space left on device\)"
 
@@ -93,5 +94,5 @@ def test_it_is_refused_before_a_run(tmp_path, full):
 
 def test_a_run_that_cannot_begin_leaves_nothing(tmp_path, full):
     with pytest.raises(UnwritableError, match=NO_ROOM):
-        open_folder(tmp_path / "abc", {"rerun": False}, [])
+        open_folder(tmp_path / "abc", Config({"rerun": False}), [])
     assert list(tmp_path.iterdir()) == []
