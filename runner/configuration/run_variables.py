@@ -12,7 +12,8 @@ from distsgd.runner.schema import Config
 
 RECORDED = ("NCCL_", "TORCH_NCCL_", "RCCL_", "GLOO_", "TORCH_GLOO_", "UCX_", "FI_", "OFI_NCCL_")
 OF_LAUNCHER = re.compile(r"(LOCAL_)?(RANK|WORLD_SIZE)|MASTER_ADDR")
-READ_EARLY = ("LD_", "PYTHON", "OMP_", "MKL_", "TORCH_LOGS", "CUDA_VISIBLE_DEVICES", "HF_", "DISTSGD_")
+READ_EARLY = ("PYTHON", "TORCH_LOGS", "HF_", "DISTSGD_")
+TIMES_READ_EARLY = ("LD_", "OMP_", "MKL_", "CUDA_VISIBLE_DEVICES")  # a table would name them, but they have no effect
 ASSIGNMENT = re.compile(r"""\b(\w+)=["']?([^\s;"']*)""")
 
 
@@ -25,6 +26,11 @@ def resolve(config: Config) -> None:
     given = {name: int(value) if isinstance(value, bool) else value for name, value in given.items()}
     usable = {name: str(value) for name, value in given.items() if _is_usable(config, name, value)}
     config["launcher"]["variables"] = usable
+    in_effect = {**os.environ, "OMP_NUM_THREADS": str(config.threads_per_worker)}
+    for name, value in () if config.launcher.on_slurm else usable.items():
+        remedy = "set threads_per_worker instead" if name == "OMP_NUM_THREADS" else "export it in your shell too"
+        is_late = name.startswith(TIMES_READ_EARLY) and in_effect.get(name) != value
+        require(not is_late, f"{VARIABLES}.{name}", value, "is read before the workers get it", remedy)
 
 
 def _is_usable(config: Config, name: str, value: object) -> bool:

@@ -75,7 +75,7 @@ def test_what_a_preset_cannot_set_is_left_out_with_a_warning(write, text, key):
     assert identity(config) == identity(configure())
 
 
-@pytest.mark.parametrize("variable", ["HF_TOKEN=a", "RANK=1", "PATH='a:$PATH'"])
+@pytest.mark.parametrize("variable", ["HF_TOKEN=a", "RANK=1", "PATH='a:$PATH'", "OMP_NUM_THREADS=4", "LD_PRELOAD=a"])
 def test_such_a_variable_is_refused_if_it_is_typed(variable):
     with refused(f"launcher.variables.{variable.partition('=')[0]}"):
         configure(*settings([f"launcher.variables.{variable}"]))
