@@ -1,5 +1,7 @@
 """The command `experiments`. It starts fast, because pandas, matplotlib and rich are imported only when needed."""
 
+import contextlib
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated
 
@@ -23,6 +25,7 @@ from distsgd.runner.report import frames, tables
 from distsgd.runner.report.curves import csv_of
 from distsgd.runner.report.formats import FORMATS, SUFFIXES, Table
 from distsgd.runner.report.renaming import as_typed_in
+from distsgd.runner.report.unfinished import left_out
 from distsgd.runner.runs import archives
 from distsgd.runner.runs.metrics import TO_A_TARGET
 from distsgd.runner.runs.order import unknown_name
@@ -33,6 +36,7 @@ TableFormat = Annotated[Format | None, option("The output format.", "--format", 
 Output = Annotated[Path | None, options.output_option("standard output")]
 _VALUES = "top-1 or loss, epoch time, time split, bytes"
 _TARGET = "Show the time, bytes or steps to reach this top-1 (0 to 1), or this loss of text or a quadratic."
+_BY = "The settings that name a row. Any other that would mix runs is added."
 _ROW = "Rename a row, as in 'd2=D$^2$'. Repeat the option to set the order of the rows."
 _COLUMN = 'Rename a column, as in "top1=Accuracy", or "ring=Ring" in a grid. May be repeated.'
 
@@ -69,10 +73,11 @@ def list_runs(
     """List each run with its status, settings and score."""
     if status is not None and status not in STATUSES:
         raise unknown_name("--status", status, STATUSES)
-    runs = [run for run in options.read(results_dir, experiment, where, trials=True) if run.readable]
-    if not (chosen := [run for run in runs if status in (None, run.status)]):
-        statuses = ", ".join(sorted({run.status for run in runs}))
-        raise LookupError(f"no run is {status}; found: {statuses}" if runs else "none of these runs can be read")
+    with _or_empty(tables.run_list([]), table_format, output):
+        runs = [run for run in options.read(results_dir, experiment, where, trials=True) if run.readable]
+        if not (chosen := [run for run in runs if status in (None, run.status)]):
+            statuses = ", ".join(sorted({run.status for run in runs}))
+            raise LookupError(f"no run is {status}; found: {statuses}" if runs else "none of these runs can be read")
     _write_table(tables.run_list(chosen), table_format, output)
 
 
@@ -81,7 +86,7 @@ def list_runs(
 def table(
     experiment: Experiment = None,
     where: Where = None,
-    by: Annotated[str | None, option("The settings that define a row.", metavar="KEY,...", default=options.BY)] = None,
+    by: Annotated[str | None, option(_BY, metavar="KEY,...", default=options.BY)] = None,
     rows: Annotated[str | None, option("Make a grid with these settings down the side.", metavar="KEY,...")] = None,
     columns: Annotated[str | None, option("The setting across the top of the grid.", metavar="KEY")] = None,
     values: Annotated[str | None, option("The metrics to show.", metavar="METRIC,...", default=_VALUES)] = None,
@@ -102,16 +107,17 @@ def table(
         missing = "--rows" if rows is None else "--columns"
         raise ConfigError(missing, ..., "is missing", "a grid needs both, for example --rows method --columns nodes")
     require(rows is None or by is None, "--by", by, "cannot be combined with --rows", "use one or the other")
-    runs = options.read(results_dir, experiment, where)
     keys = [key for text in (by, rows, columns) for key in names_in(text) or ()]
     shown, notes = names_in(values) or [], []
-    frame = frames.summaries(runs, [*keys, *{"lr"}.intersection(shown)])
+    with _or_empty(tables.without_runs(), table_format, output):
+        runs = options.read(results_dir, experiment, where, stand_ins=True)
+        frame = frames.summaries(runs, [*keys, *{"lr"}.intersection(shown)], unfinished=True)
     if not mixed:
         frames.refuse_mixtures(frame, keys)
     if target is not None:
         scores = frames.judged_by(frame.to_dict("records"))
         frames.check_target(target, frame)
-        frame, problems = frames.with_spent_to(frame, runs, target)
+        frame, problems = frames.with_spent_to(frame, target)
         notes = [tables.target_note(target, scores), *problems]
         first = "steps_to_target" if frames.all_have_optimum(frame) else "time_to_target_s"
         shown = shown or [*scores, first, "bytes_to_target", "training_time_s"]
@@ -123,9 +129,23 @@ def table(
         result = tables.pivot(frame, rows, columns, shown)
     else:
         result = tables.comparison(frame, keys, shown)
-    result.notes.extend(filter(None, [*notes, tables.left_out(runs)]))
+    result.notes.extend(filter(None, [*notes, left_out(runs)]))
     result = as_typed_in(result, row or (), column or ())
-    _write_table(result if sort is None else result.sorted_by(sort), table_format, output)
+    has_results = any(run.summary is not None for run in runs)
+    _write_table(result.sorted_by(sort) if sort is not None and has_results else result, table_format, output)
+    if not has_results:
+        raise LookupError("none of the runs has finished; `experiments list` shows their status")
+
+
+@contextlib.contextmanager
+def _or_empty(empty: Table, table_format: Format | None, output: Path | None) -> Iterator[None]:
+    """If there are no runs, a program that reads the output still gets a table, before the error."""
+    try:
+        yield
+    except LookupError:
+        if table_format in ("csv", "json") and output is None:
+            _write_table(empty, table_format, None)
+        raise
 
 
 def _write_table(result: Table, table_format: Format | None, output: Path | None) -> None:
@@ -148,7 +168,7 @@ def curves(
     """Export all evaluations of the finished runs as CSV."""
     runs = options.read(results_dir, experiment, where)
     text, problems = csv_of(runs)
-    options.say(*problems, tables.left_out(runs))
+    options.say(*problems, left_out(runs))
     options.put(text, output)
 
 

@@ -22,6 +22,7 @@ from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.identity import chosen
 from distsgd.runner.machine import terminal, variables
+from distsgd.runner.report.shards import refuse_unequal
 from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.schema import Cell, Composed, ComposedCell, Config, Settings
 from distsgd.runner.studies import catalogue
@@ -42,6 +43,7 @@ class Command:
     resolved: list[list[Config]] = field(default_factory=list)
     flags: StudyFlags = field(default_factory=StudyFlags, kw_only=True)
     searches: list["Search"] = field(default_factory=list, kw_only=True)  # for the rates that are `tune`
+    untuned: dict[int, list[Config]] = field(default_factory=dict, kw_only=True)  # by study: the runs that got no rate
 
 
 def main() -> None:
@@ -137,6 +139,8 @@ def plan(command: Command) -> list[Cell]:
             _note_same_graph(runs[folder][0], config)
         runs[folder] = config, overrides
 
+    for configs in command.resolved:
+        refuse_unequal(configs)
     for (study, scale), configs in zip(command.studies, command.resolved, strict=False):
         print(*introduction(study, scale, configs), sep="\n")
     configs = [config for config, _ in runs.values()]
@@ -178,6 +182,7 @@ def tune_and_run(command: Command, cells: list[Cell]) -> int:
 
     for number, (configs, composed) in enumerate(zip(command.resolved, command.composed, strict=True)):
         own = [cell for config, (_, words) in zip(configs, composed, strict=True) for cell in settled(config, words)]
+        command.untuned[number] = [config for config in configs if not settled(config, [])]
         command.resolved[number] = [config for config, _ in own]
         command.composed[number] = [(Composed(config), words) for config, words in own]
     if not (ready := [cell for each in cells for cell in settled(*each)]):
@@ -199,10 +204,13 @@ def report(command: Command) -> None:
 
     part = catalogue.narrowing([*command.words, *(f"only.{each}" for each in command.flags.where)])
     studies = command.studies or [(study_of(command.words, [each.cells[0] for each in command.searches]), "")]
-    for (study, scale), configs, cells in zip(studies, command.resolved, command.composed, strict=True):
+    for number, ((study, scale), configs, cells) in enumerate(
+        zip(studies, command.resolved, command.composed, strict=True)
+    ):
         if not configs:  # their searches have not ended
             continue
-        shown = show(study, scale, configs, Path(configs[0].results_dir).expanduser(), part, command.flags.size)
+        results_dir = Path(configs[0].results_dir).expanduser()
+        shown = show(study, scale, configs, results_dir, part, command.flags.size, command.untuned.get(number, ()))
         lacking = unfinished([(config, words) for config, (_, words) in zip(configs, cells, strict=True)])
         lines = [
             shown,

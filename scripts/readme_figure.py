@@ -23,7 +23,7 @@ LABELS = {"allreduce": "AllReduce (DDP)", "diloco": "DiLoCo", "streaming_diloco"
 def seconds_by_method() -> dict[str, list[float]]:
     """Return each seed's time to reach the loss, with the fastest method first."""
     runs = find_runs(RESULTS / "showcase", "communication/headline_virtual")
-    frame, _ = with_spent_to(summaries(runs), runs, LOSS)
+    frame, _ = with_spent_to(summaries(runs), LOSS)
     seconds = defaultdict(list)
     for run in frame.to_dict("records"):
         label = "AllReduce with PowerSGD" if "power_sgd" in run["variant"] else LABELS[run["algorithm"]]

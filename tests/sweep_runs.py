@@ -12,6 +12,7 @@ from distsgd.runner.identity import GROUPS
 OPTIONS = {"dataset": "digits", "model": "mlp", "optimizer": "sgd", "schedule": "cosine", "sampling": "label_skew"}
 OPTIONS |= {"problem": "supervised", "compression": "none"}
 STEPS_PER_EPOCH = 11
+COPIED = ("nodes", "gpus_per_node", "batch_size", "epochs", "seed", "evaluated_model")  # to the configuration
 
 
 def write(
@@ -23,7 +24,7 @@ def write(
     unnamed: dict[str, Any] | None = None,
     losses: tuple[float | None, ...] = (1.0, 0.5, 0.25, 0.2),
     **keys: Any,
-) -> None:
+) -> Path:
     """Write a run of 4 epochs with one evaluation per loss. With fewer losses it stops early, and None is NaN.
 
     `typed` are dotted settings that the summary lists too, and `unnamed` are only in the configuration.
@@ -42,11 +43,12 @@ def write(
     scores = {key: value for key, value in rows[-1].items() if key not in ("epoch", "step", "time_s")}
     named = {"algorithm": algorithm, "topology": topology, "variant": variant, "settings": settings, "lr": 0.05}
     summary = make_summary(identity=identity, epochs=4, **(OPTIONS | named | scores | ending | keys))
-    config: dict[str, Any] = {group: {} for group in GROUPS} | {key: summary[key] for key in ("nodes", "seed")}
+    config: dict[str, Any] = {group: {} for group in GROUPS} | {key: summary[key] for key in COPIED}
     config |= {"choices": {group: summary[group] for group in GROUPS}, "launcher": {"kind": "local"}}
+    config["algorithm"]["worker"] = "node"
     for key, value in ({"optimizer.lr": summary["lr"]} | typed | (unnamed or {})).items():
         group, _, name = key.partition(".")
-        config[group][name] = value
+        config.setdefault(group, {})[name] = value
     del summary["compression"]
     if summary["problem"] == "supervised":
         for each in (summary, *rows):
@@ -56,6 +58,7 @@ def write(
     (folder / "config.yaml").write_text(json.dumps(config))
     (folder / "summary.json").write_text(json.dumps(summary))
     (folder / "evaluations.jsonl").write_text("".join(f"{json.dumps(row)}\n" for row in rows))
+    return folder
 
 
 def _evaluation(epoch: int, loss: float | None) -> dict[str, Any]:

@@ -14,12 +14,15 @@ from distsgd.api.words import plain
 from distsgd.errors import as_typed, require
 from distsgd.runner.commands.options import settled
 from distsgd.runner.configuration.typed import TOP, built_in_options
+from distsgd.runner.report.tables import LISTED
+from distsgd.runner.report.unfinished import reason_of
 from distsgd.runner.runs.differences import differing
 from distsgd.runner.runs.finding import TRIAL_KEYS, configured_values, find_runs, is_equal, is_trial
 from distsgd.runner.runs.order import natural_order
 from distsgd.runner.runs.run import Run
 
 FIRST = ("identity", "status", "method", "nodes", "seed", "dataset", "model", "top1", "loss", "training_time_s")
+ALWAYS = [key for key in LISTED if key not in ("updated", "provenance")]
 ORDER = ("group", "method", "workers", "seed", "identity")  # as in `experiments list`
 SIMILAR = 0.83  # about one wrong letter in six
 
@@ -45,8 +48,8 @@ def runs(
         results_dir: the folder that holds runs/.
     """
     found, _ = settled(_find(Path(results_dir).expanduser(), experiment))
-    rows = {run.folder: dict(run.values) for run in found if run.readable}
-    names = dict.fromkeys([*FIRST, *(key for row in rows.values() for key in row), "folder"])
+    rows = {run.folder: run.values | {"reason": reason_of(run) or None} for run in found if run.readable}
+    names = dict.fromkeys([*FIRST, *ALWAYS, *(key for row in rows.values() for key in row), "folder"])
     added = [key for key in ([columns] if isinstance(columns, str) else columns) if key not in names]
     conditions = _conditions(where or ())
     if not any(key in TRIAL_KEYS for key, _ in conditions):

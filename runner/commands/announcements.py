@@ -48,18 +48,7 @@ def introduction(study: Study, scale: str, configs: list[Config]) -> Iterator[st
 def announcements(cells: list[Config]) -> list[str]:
     """List derived values, such as batch sizes and learning rates, and settings that have no effect, each once."""
     lines = [line for config in cells for line in (*_derived(config), *_without_effect(config))]
-    return list(dict.fromkeys([*notes, *lines, *_of_splits(cells)]))
-
-
-def _of_splits(configs: list[Config]) -> list[str]:
-    from distsgd.runner.report.cautions import unequal_splits
-
-    rows = (
-        {group: chosen(config, group) for group in ("algorithm", "sampling")}
-        | {"nodes": config.nodes, "gpus_per_node": config.gpus_per_node, "workers": config.workers}
-        for config in configs
-    )
-    return [f"warning: {problem}" for problem in unequal_splits(rows)]
+    return list(dict.fromkeys([*notes, *lines]))
 
 
 def warnings(configs: list[Config], baseline: bool, words: Sequence[str] = ()) -> list[str]:

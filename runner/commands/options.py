@@ -15,6 +15,7 @@ import typer
 from distsgd.core.conf.build import nearest
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.report.formats import FORMATS, Table, markdown_prose, terminal
+from distsgd.runner.report.unfinished import with_stand_ins
 from distsgd.runner.runs.files import write_output
 from distsgd.runner.runs.finding import filter_runs, find_runs, in_place_of, read_run, without_trials
 from distsgd.runner.runs.folder import RunFolder
@@ -112,10 +113,17 @@ def prose(text: str, table_format: Format) -> str:
     return "\n".join(map(markdown_prose, text.split("\n"))) if table_format == Format.markdown else text
 
 
-def read(results_dir: Path, experiment: str | None, where: Sequence[str] | None, trials: bool = False) -> list[Run]:
+def read(
+    results_dir: Path,
+    experiment: str | None,
+    where: Sequence[str] | None,
+    trials: bool = False,
+    stand_ins: bool = False,
+) -> list[Run]:
     """Return an experiment's runs for a report, and print what could not be read.
 
     Tuning runs are left out, unless `trials` is set or a condition asks for them.
+    With `stand_ins`, each result that is missing has a `StandIn`.
     """
     if experiment and "/" in experiment and catalogue.is_study(experiment):
         paper = experiment.partition("/")[0]
@@ -124,6 +132,7 @@ def read(results_dir: Path, experiment: str | None, where: Sequence[str] | None,
     runs, _ = settled(find_runs(results_dir, experiment, tell=say))
     unreadable = {run.folder: run for run in runs if not run.readable}
     _print_problems(unreadable.values())  # now, because the filter fails if no run is left
+    runs = with_stand_ins(runs) if stand_ins else runs
     chosen = filter_runs(runs if trials else without_trials(runs, where or ()), where or (), say)
     _print_problems(run for run in chosen if run.folder not in unreadable)
     return chosen

@@ -10,9 +10,10 @@ import typer
 from distsgd.runner.commands import options
 from distsgd.runner.commands.options import option
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.report import figures, frames, tables
+from distsgd.runner.report import figures, frames
 from distsgd.runner.report.quantities import QUANTITIES
 from distsgd.runner.report.sizes import parse_size
+from distsgd.runner.report.unfinished import left_out
 from distsgd.runner.runs.metrics import TO_A_TARGET
 
 Picture = StrEnum("Picture", ["png", "pdf", "svg"])
@@ -20,6 +21,7 @@ X = StrEnum("X", figures.X_AXES)  # type: ignore[misc]
 Y = StrEnum("Y", list(QUANTITIES))  # type: ignore[misc]
 _X = f"The x axis: {', '.join(X)}, or any other setting, such as lr, topology or sampling.alpha."
 _Y = f"The y axis: {', '.join(Y)}, or any value of a table, such as steps_to_target."
+_BY = "The settings that name a line. Any other that would mix runs is added."
 _PANELS = "Draw one panel for each value of these settings."
 _TARGET = "Draw the time, bytes or steps to reach this top-1 (0 to 1), or this loss of text or a quadratic."
 _LINE = 'Rename a legend entry, as in "sgp, 8 nodes=SGP". Repeat the option to set the order of the entries.'
@@ -35,7 +37,7 @@ def plot(
     ] = None,
     x: Annotated[str | None, option(_X, metavar="KEY", default="epoch and time, one panel each")] = None,
     ends: Annotated[bool, option("Show only the final score of each run, and connect the best.", "--ends")] = False,
-    by: Annotated[str | None, option("The settings that define a line.", metavar="KEY,...", default=options.BY)] = None,
+    by: Annotated[str | None, option(_BY, metavar="KEY,...", default=options.BY)] = None,
     picture: Annotated[Picture | None, option("The file format.", "--format", default="png, or from --output")] = None,
     output: Annotated[Path | None, options.output_option("results/figures/<name>.<format>")] = None,
     size: Annotated[str | None, option("The size in inches, such as 3.3x2.4.", metavar="WxH")] = None,
@@ -59,7 +61,7 @@ def plot(
     inches = None if size is None else parse_size(size)
     x_limits, y_limits = _parse_limits("--xlim", xlim), _parse_limits("--ylim", ylim)
     figures.check_axes(x, y)
-    runs = options.read(results_dir, experiment, where)
+    runs = options.read(results_dir, experiment, where, stand_ins=True)
     if target is not None:
         frames.check_target(target, frames.summaries(runs))
         y = y or "time_to_target_s"
@@ -72,7 +74,7 @@ def plot(
     figure, name, problems = figures.draw(
         runs, x=x, y=y, by=options.names_in(by), ends=ends, panels=options.names_in(panels), target=target
     )
-    options.say(*problems, tables.left_out(runs))
+    options.say(*problems, left_out(runs))
     stem = re.sub(r"[^\w=.,]+", "-", "-".join([(experiment or "all").strip("/"), *(where or ()), name]))
     path = output or results_dir / "figures" / f"{stem}.{picture or 'png'}"
     changes = Finish(inches, title, line or (), x_limits, y_limits, size is None if caption is None else caption)

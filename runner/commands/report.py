@@ -129,10 +129,10 @@ def section_of(study: catalogue.Study, scale: str, places: Sequence[Path], files
     from distsgd.runner.studies.study_runs import cells_of, found
 
     cells = cells_of(study, scale)
-    runs, problems = found(cells, study.preset(scale), places)
+    runs, problems = found(cells, study.preset(scale), places, unfinished=True)
     export = partial(write, files) if isinstance(files, Path) else files
     section = _section(study, scale, runs, deviations_of(study, cells), export)
-    lacking = len(cells) - len(runs)
+    lacking = len(cells) - sum(run.summary is not None for run in runs)
     unfinished = f"{study.name}: {lacking} of {len(cells)} runs have not finished." if lacking > 0 else ""
     return replace(section, unfinished=unfinished, unread=[*problems, *section.unread])
 
@@ -143,7 +143,8 @@ def _on_cluster(study: catalogue.Study, real: Sequence["ClusterRuns"], export: E
     setups.sort(key=lambda each: each[1].rank)
     for number, (scale, setup) in enumerate([each for each in setups if each[1].runs] or setups[:1], 1):
         suffix = f"-setup{number}" if number > 1 else ""
-        section = _section(study, scale, setup.runs, setup.deviations(study), export, suffix)
+        runs = [*setup.runs, *(each.run for each in setup.missing if each.run)]
+        section = _section(study, scale, runs, setup.deviations(study), export, suffix)
         yield replace(
             section,
             title=section.title + (f" (setup {number})" if suffix else ""),
@@ -159,10 +160,11 @@ def _section(
     from distsgd.runner.studies.presentation import figures_of, table_of
     from distsgd.runner.studies.study_runs import deviation_notes
 
+    has_results = any(run.summary is not None for run in runs)
     notes = deviation_notes(deviations, runs) if scale in ON_A_CLUSTER else []
-    figures, not_drawn = figures_of(study, scale, runs, notes) if runs else ([], [])
+    figures, not_drawn = figures_of(study, scale, runs, notes) if has_results else ([], [])
     pictures = [picture(figure) for _, figure in figures]
-    table = table_of(study, runs) if runs else None
+    table = table_of(study, runs) if has_results else None
     if export and table:
         noted = replace(table, notes=[*table.notes, *notes])
         export(study.stem + suffix, noted, [(stem + suffix, figure) for stem, figure in figures])

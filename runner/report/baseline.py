@@ -10,8 +10,9 @@ from distsgd.runner.runs.order import Key
 from distsgd.runner.runs.run import Run
 
 _TASK = ("experiment", "dataset", "data_fingerprint", "model")
-_MACHINE = ("launcher", "device", "gpus_per_node", "cost", "time_as_for")
+_MACHINE = ("launcher", "device", "gpu", "gpus_per_node", "cost", "time_as_for")
 _TASK_SETTINGS = ("dataset.", "model.", "problem.", "cost.", "cluster.compute.seconds=", "threads_per_worker=")
+_PREFERRED = ("code", "seed")
 NOTE = (
     "Speed-up over one machine compares a run with the best run on one node: how many times sooner does it reach the "
     "best score that both reach? Times between evaluations are interpolated."
@@ -23,7 +24,7 @@ UNKNOWN = (
 
 
 def speedups(runs: Sequence[Run]) -> list[float | None]:
-    """Compare each run with the best one-machine run of its task, preferably one with the same seed.
+    """Compare each run with the best one-machine run of its task, preferably one with the same code and seed.
 
     Return [] unless some task was run both on one machine and on several.
     """
@@ -36,12 +37,16 @@ def speedups(runs: Sequence[Run]) -> list[float | None]:
     curves = [_curve(run) if _task(run) in alone else [] for run in runs]
 
     @cache  # many runs of a sweep share a baseline
-    def baseline(task: Key, seed: int | None) -> Heights:
+    def baseline(task: Key, preferred: Key) -> Heights:
         candidates = [index for index in alone[task] if curves[index]]
-        same_seed = [index for index in candidates if runs[index].values.get("seed") == seed]
-        return max((curves[index] for index in same_seed or candidates), key=_best, default=[])
+        for key, value in zip(_PREFERRED, preferred, strict=True):
+            candidates = [index for index in candidates if runs[index].values.get(key) == value] or candidates
+        return max((curves[index] for index in candidates), key=_best, default=[])
 
-    return [speedup(curves[index], baseline(_task(run), run.values.get("seed"))) for index, run in enumerate(runs)]
+    return [
+        speedup(curve, baseline(_task(run), tuple(map(run.values.get, _PREFERRED))))
+        for curve, run in zip(curves, runs, strict=True)
+    ]
 
 
 def speedup(curve: Heights, alone: Heights) -> float | None:

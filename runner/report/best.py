@@ -5,13 +5,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from distsgd.runner.config import RATES
+from distsgd.runner.report.alike import CONDITIONS, METHOD_KEYS, TASK, conditions_of, task_of
 from distsgd.runner.report.formats import Table
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.metrics import direction_of, header_of, written
 from distsgd.runner.runs.order import grouped, is_number
 
-METHOD_KEYS = ("method", "algorithm", "variant")
-_TASK = ("dataset", "model", "problem", "clock", "scale", "time_as_for")  # runs that differ here never compete
 _CHOICES = ("lr", *RATES, "optimizer", "evaluated_model", "provenance")  # runs that differ only here always do
 
 
@@ -22,12 +21,14 @@ def with_best(table: Table, across: str | None = None) -> Table:
     """
     keys = [column.key for column in table.columns if column.names_row]
     entries = _entries(table, keys)
+    has_rivals = len({entry["rival"] for entry in entries}) > 1
+    apart = ["task", "conditions"] if has_rivals else ["task"]
     if across in METHOD_KEYS:
-        apart = ["metric", *keys]
+        apart += ["metric", *keys]
         note = "in each row"
     else:
-        settings = _defining_a_contest(entries, keys)
-        apart = ["column", *settings]
+        settings = _defining_a_contest(entries, keys, has_rivals)
+        apart += ["column", *settings]
         note = "in each column" + (f", for each {' and '.join(map(header_of, settings))}" if settings else "")
     rows = [list(row) for row in table.rows]
     for contest in _contests(entries, apart):
@@ -48,21 +49,23 @@ def _entries(table: Table, keys: Sequence[str]) -> list[Row]:
             settings["settings"] = tuple(x for x in str(settings["settings"]).split(", ") if not x.startswith(RATES))
         for index, (column, cell) in enumerate(zip(table.columns, row, strict=True)):
             metric = column.key.partition("[")[0]
-            if column.measured and direction_of(metric) and is_number(cell.value):
+            if column.measured and direction_of(metric) and is_number(cell.value) and cell.run:
                 value = float(cell.value or 0)
                 score = -math.inf if math.isnan(value) else direction_of(metric) * value
                 text = written(value, None, column.kind)
                 place = {"row": number, "column": index, "metric": metric}
-                entries.append(settings | place | {"score": score, "text": text})
+                setup = {"rival": cell.run["method"], "task": task_of(cell.run), "conditions": conditions_of(cell.run)}
+                entries.append(settings | place | setup | {"score": score, "text": text})
     return entries
 
 
-def _defining_a_contest(entries: list[Row], keys: Sequence[str]) -> list[str]:
+def _defining_a_contest(entries: list[Row], keys: Sequence[str], has_rivals: bool) -> list[str]:
     """Return the settings of the task, and those in which the rows of one method differ if there are several."""
     methods = [key for key in keys if key in METHOD_KEYS]
     count = len(grouped(entries, methods))
     swept = [key for key in keys if count > 1 and len(grouped(entries, [*methods, key])) > count]
-    return [key for key in keys if key not in _CHOICES and key in (*_TASK, *swept) and len(grouped(entries, [key])) > 1]
+    fixed = (*TASK, *(CONDITIONS if has_rivals else ()), *swept)
+    return [key for key in keys if key not in _CHOICES and key in fixed and len(grouped(entries, [key])) > 1]
 
 
 def _contests(entries: list[Row], apart: Sequence[str]) -> list[list[Row]]:

@@ -1,12 +1,12 @@
 """The figures that divide a whole into parts: an epoch's time by activity, and the updates by their staleness."""
 
-import textwrap
 from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.report import captions, frames, staleness
 from distsgd.runner.report.derived import records
 from distsgd.runner.report.labels import Labels
 from distsgd.runner.report.looks import HEADROOM, completed, panels_of, whole_ticks, write_in_corner
+from distsgd.runner.report.naming import for_a_figure
 from distsgd.runner.report.quantities import Quantity
 from distsgd.runner.report.sheets import Sheet
 from distsgd.runner.runs.order import grouped
@@ -22,7 +22,7 @@ def draw_time_split(sheet: Sheet, quantity: Quantity) -> "Figure":
     """Draw the parts of an epoch's time as stacked bars against nodes, with one panel per method."""
     frame = sheet.frame
     frames.check_values("--y", [quantity.key, *SPLIT], frame)
-    keys = frames.timed_apart(frame, sheet.keys)
+    keys = sheet.keys
     means = frames.fold(frame, [*keys, "nodes"], [quantity.key, *SPLIT])
     bars, comparable = grouped(records(means), keys), captions.split_panels(frame, keys, "time").values()
     labels = Labels(keys, list(bars), theme=sheet.theme)
@@ -38,7 +38,7 @@ def draw_time_split(sheet: Sheet, quantity: Quantity) -> "Figure":
             look: dict[str, Any] = {"facecolor": colour, "hatch": hatch, "edgecolor": "white", "linewidth": 0.5}
             axis.bar(nodes, heights, bottom=bottoms, width=0.7, label=SPLIT[share], **look)
             bottoms = [bottom + height for bottom, height in zip(bottoms, heights, strict=True)]
-        axis.set_title(textwrap.fill(labels.text(line), 38), fontsize=9)
+        axis.set_title(for_a_figure(labels.text(line), 38), fontsize=9)
         axis.set(xlabel="nodes", axisbelow=True)
         axis.grid(visible=False, axis="x")
     for lines in comparable:
@@ -54,7 +54,7 @@ def draw_staleness(sheet: Sheet) -> "Figure":
         raise LookupError("none of these runs has recorded a staleness; asynchronous and overlapped methods do")
     drawn = {line: counts for line, counts in histograms.items() if max(counts) > 0} or histograms
     labels = sheet.labels(list(drawn))
-    caption = sheet.noted("\n".join([captions.shared_settings(frame, keys), *frames.seeds_note(frame, keys)]))
+    caption = sheet.noted(captions.shared_settings(frame, keys))
     if fresh := dict.fromkeys(labels.text(line) for line in histograms if line not in drawn):
         caption += f"\nNever stale: {'; '.join(fresh)}."
     task = captions.task_of(frame[[tuple(map(run.get, keys)) in drawn for run in records(frame)]])

@@ -98,16 +98,14 @@ def unnamed_settings(frame: Frame, keys: Sequence[str]) -> list[str]:
     return [" ".join(sentences)] if sentences else []
 
 
-def caption_of(
-    frame: Frame, keys: Sequence[str], told: Sequence[str], x: str | None = None, cautions: Sequence[str] = ()
-) -> str:
+def caption_of(frame: Frame, keys: Sequence[str], told: Sequence[str], x: str | None = None) -> str:
     """Write a caption. The sentences in `told` explain the lines or points."""
     modelled = frames.time_notes(records(frame), ["bytes" if x == "bytes_sent" else "time"])
     if not {"method", "algorithm"} & {*keys} and len(methods := frame["method"].unique()) == 1:
         told = [f"All runs use {methods[0]}.", *told]
     if "evaluated_model" in keys and {"centre", "mean"} <= {*frames.evaluated(records(frame))}:
         told = [*told, _CENTRE]
-    return "\n".join([shared_settings(frame, keys), *told, *modelled, *frames.optimizers_note(frame), *cautions])
+    return "\n".join([shared_settings(frame, keys), *told, *modelled, *frames.optimizers_note(frame)])
 
 
 def caption_of_means(frame: Frame, keys: Sequence[str], counts: Sequence[int], spread: str, x: str = "nodes") -> str:
@@ -117,4 +115,4 @@ def caption_of_means(frame: Frame, keys: Sequence[str], counts: Sequence[int], s
     text += f"; {spread} show the minimum and maximum." if spread else "."
     text += " Not all means use the same seeds." if fewest < most else ""
     text = text if most > 1 else "Each value comes from one run (n = 1)."
-    return caption_of(frame, keys, [text], x, frames.seeds_note(frame, keys))
+    return caption_of(frame, keys, [text], x)

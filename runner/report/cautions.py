@@ -1,4 +1,4 @@
-"""Warn of runs that look comparable or well tuned, but are not."""
+"""Warn of runs that look well tuned, but are not."""
 
 import math
 from collections.abc import Iterable
@@ -7,36 +7,21 @@ from distsgd.runner.report.curves import costs_of_target
 from distsgd.runner.report.derived import TUNED_TO
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.metrics import score_written
-from distsgd.runner.runs.order import grouped, shorten
+from distsgd.runner.runs.order import shorten
 from distsgd.runner.runs.run import Run
 
 FAR_WORSE = 1.5  # the ratio of a final loss to its target, or of a target to the final top-1
-BY_PROCESS = (None, "global_batches", "shard_with_replacement", "by_label", "label_skew")
-"""These samplings give a process the same data, however many of them form a worker."""
 
 
 def cautions(rows: list[Row]) -> list[str]:
     """Return the notes for a table of these runs."""
-    notes = [f"Caution: {problem}." for problem in unequal_splits(rows)]
+    notes = []
     if relapsed := relapses(row["run"] for row in rows):
         notes.append(f"Caution: {relapsed}.")
     if twin := next((row for row in rows if TUNED_TO in (row.get("provenance") or "")), None):
         remedy = f"select one by its rate, as in --where lr={twin['tuned_lr']:g}"
         notes.append(f'The runs marked "{TUNED_TO}" come from different searches with the same settings; {remedy}.')
     return notes
-
-
-def unequal_splits(rows: Iterable[Row]) -> list[str]:
-    """Name the methods that split the data differently, although they run on the same processes."""
-    split = (row for row in rows if row.get("sampling") not in BY_PROCESS)
-    problems = []
-    for (sampling, *_), alike in grouped(split, ["sampling", "nodes", "gpus_per_node"]).items():
-        if len(by_workers := grouped(alike, ["workers"])) > 1:
-            methods = {count: sorted({row["algorithm"] for row in own}) for (count,), own in by_workers.items()}
-            counts = " and ".join(f"{count} for {shorten(names)}" for count, names in methods.items())
-            problem = f"sampling={sampling} splits the data among different numbers of workers, {counts}"
-            problems.append(f"{problem}; add algorithm.worker=node for equal splits")
-    return [*dict.fromkeys(problems)]
 
 
 def relapses(runs: Iterable[Run]) -> str:

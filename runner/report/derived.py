@@ -1,13 +1,13 @@
 """Values that depend on the other runs in a report: distinguishing names, shared settings and scaling."""
 
-from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, TypeAlias
 
 from distsgd.errors import as_typed
 from distsgd.runner.config import RATES
-from distsgd.runner.corrections import OF_DATA
-from distsgd.runner.identity import DEFAULTS_SINCE, PROVENANCE, ledger, method, settings_in
+from distsgd.runner.identity import PROVENANCE, method, settings_in
+from distsgd.runner.report.provenance import SETUP, with_provenance
+from distsgd.runner.report.shards import with_shards
 from distsgd.runner.runs.differences import differing
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.order import grouped
@@ -16,13 +16,10 @@ if TYPE_CHECKING:
     import pandas as pd
 
 Frame: TypeAlias = "pd.DataFrame"
+_SIZE = ("gpus_per_node", "batch_size", "global_batch_size", "nodes")
 _SIZE_AND_SEED = {"nodes", "workers", "batch_size", "global_batch_size", "lr", "seed", "gpus_per_node"}
-_SETUP = (
-    *("algorithm", "variant", "settings", "topology", "dataset", "model", "problem"),
-    *("optimizer", "schedule", "sampling", "cluster", "cost", "failures"),
-)
 _ALL_BUT_RATE_AND_SEED = (
-    *(*_SETUP, "experiment", "provenance", "launcher", "device", "gpu", "backend", "precision", "epochs"),
+    *(*SETUP, "experiment", "provenance", "launcher", "device", "gpu", "backend", "precision", "epochs"),
     *("nodes", "workers", "gpus_per_node", "batch_size", "batch_norm", "evaluated_model"),
 )
 TUNED = "tuned"  # the `lr` of a run whose rate a search has chosen
@@ -44,7 +41,7 @@ def records(frame: Frame) -> list[Row]:
 
 def tell_apart(runs: Iterable[Row]) -> list[Row]:
     """Return copies of the runs with the labels that tables and figures show."""
-    return name_alike(share_settings(with_tuned_rates(with_hidden_settings(with_provenance(runs)))))
+    return share_settings(with_tuned_rates(with_hidden_settings(with_shards(with_provenance(runs)))))
 
 
 def with_hidden_settings(rows: list[Row]) -> list[Row]:
@@ -68,7 +65,7 @@ def with_tuned_rates(rows: list[Row]) -> list[Row]:
     for alike in grouped((row for row in rows if row.get("tuned")), _ALL_BUT_RATE_AND_SEED).values():
         has_twins = len({(row.get("seed"), row.get("lr")) for row in alike}) > len({row.get("seed") for row in alike})
         for row in alike:
-            if has_twins:
+            if has_twins and row.get("lr") is not None:
                 row["provenance"] = ", ".join(filter(None, [row.get("provenance"), f"{TUNED_TO} {row['lr']:g}"]))
             row["tuned_lr"] = row.get("lr")
             row["lr"] = TUNED
@@ -93,72 +90,6 @@ def said_once(frame: Frame, keys: Iterable[str]) -> Frame:
         name, _, listed = row["method"].partition(" (")
         row["method"] = method(name, kept(listed.removesuffix(")"), "algorithm."))
     return frame_of(rows).set_axis(frame.index)
-
-
-def with_provenance(rows: Iterable[Row]) -> list[Row]:
-    """Add a `provenance` label to runs that have the same settings but differ in code, data or corrections.
-
-    >>> alike = [{"algorithm": "mine", "code": "3fa9c1"}, {"algorithm": "mine", "code": "77b2aa"}]
-    >>> [row["provenance"] for row in with_provenance([*alike, {"algorithm": "sgp"}])]
-    ['code 3fa9c1', 'code 77b2aa', '']
-    >>> alike = [{"data": "photos", "data_fingerprint": "b1c2d3"}, {"data": "photos", "data_fingerprint": "e4f5a6"}]
-    >>> [row["provenance"] for row in with_provenance(alike)]
-    ['data photos b1c2d3', 'data photos e4f5a6']
-    """
-    rows = [dict(row) for row in rows]
-    if not any(row.get(key) for row in rows for key in PROVENANCE):
-        return rows
-    several_datasets = len({row.get("data") for row in rows} - {None}) > 1
-    for group in grouped(rows, _SETUP).values():
-        differing = {key for key in PROVENANCE if len({row.get(key) for row in group}) > 1}
-        drawn_alike = grouped(group, ["seed", "workers", "data_fingerprint"]).values()
-        if all(len({row.get("split_fingerprint") for row in alike}) == 1 for alike in drawn_alike):
-            differing.discard("split_fingerprint")
-        if several_datasets and group[0].get("data"):
-            differing.add("data_fingerprint")
-        for same_data in grouped(group, ["data"]).values():
-            expected = (_corrections(group) - OF_DATA.keys()) | _corrections(same_data)
-            for row in same_data:
-                row["provenance"] = _provenance(row, differing, expected - _corrections([row]))
-    return rows
-
-
-def _corrections(rows: list[Row]) -> set[str]:
-    return {name for row in rows for name in str(row.get("corrections") or "").split(", ") if name}
-
-
-def _provenance(row: Row, differing: set[str], missing_corrections: set[str]) -> str:
-    parts = ["evaluated on all held-out text"] if "sampled_evaluation" in missing_corrections else []
-    if others := sorted(missing_corrections - {"sampled_evaluation"}):
-        parts.append(f"before correction {', '.join(others)}")
-    if "code" in differing:
-        parts.append(f"code {row.get('code') or 'unknown'}")
-    if "graph_fingerprint" in differing:
-        parts.append(f"graph {row.get('graph_fingerprint') or 'unknown'}")
-    if "split_fingerprint" in differing:
-        parts.append(f"split {row.get('split_fingerprint') or 'unknown'}")
-    if "data_fingerprint" in differing:
-        parts.append(f"data {row.get('data') or 'unknown'} {row.get('data_fingerprint') or ''}".rstrip())
-    return ", ".join(parts)
-
-
-def name_alike(rows: Iterable[Row]) -> list[Row]:
-    """Make all variants of an algorithm list the same settings in `method`.
-
-    Next to `hier_avg (K2=32, S=4)`, `hier_avg (S=4)` becomes `hier_avg (K2=8, S=4)`. Plain `hier_avg` keeps its name.
-    """
-    rows = [dict(row) for row in rows]
-    variants = grouped((row for row in rows if row.get("variant")), ["algorithm", "variant"])
-    named: dict[str, set[str]] = defaultdict(set)
-    for algorithm, variant in variants:
-        named[algorithm].update(settings_in(variant))
-    for (algorithm, variant), group in variants.items():
-        defaults = ledger().get(f"algorithm/{algorithm}", {}) | DEFAULTS_SINCE.get(algorithm, {})
-        settings = {key: as_typed(value) for key, value in defaults.items() if value is not None} | settings_in(variant)
-        listed = ", ".join(f"{key}={value}" for key, value in settings.items() if key in named[algorithm])
-        for row in group:
-            row["method"] = f"{algorithm} ({listed})"
-    return rows
 
 
 def share_settings(rows: Iterable[Row]) -> list[Row]:
@@ -198,9 +129,17 @@ def with_scaling(frame: Frame, settings: Sequence[str]) -> Frame:
     for group in grouped(alike, [key for key in settings if key not in skipped]).values():
         series = [each["row"] for each in group]
         fewest = min(row["workers"] for row in series)
-        reference = [row["samples_per_s"] for row in series if row["workers"] == fewest]
-        if len(reference) < len(series):  # a single size has nothing to compare with
-            for row in series:
+        smallest = grouped((row for row in series if row["workers"] == fewest), _SIZE)
+        has_others = any(row["workers"] > fewest for row in series)  # a single size has nothing to compare with
+        for row in series if has_others else ():
+            if reference := [each["samples_per_s"] for each in _reference(row, [*smallest.values()])]:
                 row["speedup"] = row["samples_per_s"] * len(reference) / sum(reference)
                 row["scaling_efficiency"] = row["speedup"] * fewest / row["workers"]
     return frame_of(rows).set_axis(frame.index)
+
+
+def _reference(row: Row, candidates: list[list[Row]]) -> list[Row]:
+    """Return the seeds of the one size that the run scales up, or [] if that is unclear."""
+    for key in _SIZE:
+        candidates = [seeds for seeds in candidates if seeds[0].get(key) == row.get(key)] or candidates
+    return candidates[0] if len(candidates) == 1 else []

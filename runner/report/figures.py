@@ -18,6 +18,7 @@ from distsgd.runner.report.marks import Mark
 from distsgd.runner.report.quantities import TIMINGS, Y_AXES, has_curve, quantity_of
 from distsgd.runner.report.sheets import sheet_of
 from distsgd.runner.report.trade import SO_FAR, draw_fronts
+from distsgd.runner.report.unfinished import left_out
 from distsgd.runner.runs.files import write_output
 from distsgd.runner.runs.metrics import TO_A_TARGET
 from distsgd.runner.runs.order import unknown_name
@@ -64,15 +65,17 @@ def draw(
     is_timed = x == "nodes" or all(run.timing_only for run in usable)
     y = y or ("time_per_iteration" if is_timed else frames.judged_by(records(frame))[0])
     if y in TIMINGS and not by:
-        frame = frame_of([*map(without_schedule, records(frame))])
+        plain = frame_of([*map(without_schedule, records(frame))]).assign(whole=frame["settings"])
+        if not frames.tells_apart(plain, "whole", ["method", "nodes", "settings"]):
+            frame = plain.drop(columns="whole")
     problems: list[str] = []
     notes = []
     if target is not None and y in TO_A_TARGET:
-        frame, problems = frames.with_spent_to(frame, usable, target)
+        frame, problems = frames.with_spent_to(frame, target)
         notes.append(tables.target_sentence(target, frames.judged_by(records(frame))))
     quantity = quantity_of(y, frame)
-    sheet = sheet_of(frame, by, setting, panels, theme or Theme())
-    sheet = replace(sheet, notes=[*notes, *sheet.notes])
+    sheet = sheet_of(frame, by, setting, quantity.key, panels, theme or Theme())
+    sheet = replace(sheet, notes=[*notes, *sheet.notes, *filter(None, [left_out(runs)])])
     name = "staleness" if x == "staleness" else "-".join(filter(None, [y, x, "ends" if ends else None]))
     with mpl.rc_context(STYLE):
         if x == "staleness":
@@ -82,11 +85,11 @@ def draw(
         elif setting:
             figure = draw_final_values(sheet, quantity, setting, marks, is_timing=y in TIMINGS)
         elif ends and x:
-            figure = draw_fronts(sheet.apart(quantity.key), quantity, x)
+            figure = draw_fronts(sheet, quantity, x)
         else:
             progress = "step" if frames.all_have_optimum(frame) else "epoch"
             against = [x] if x else [progress] if panels else [progress, "time"]
-            figure, problems = draw_curves(sheet.apart(quantity.key), quantity, against)
+            figure, problems = draw_curves(sheet, quantity, against)
     return figure, "-by-".join([name, *panels]), problems
 
 

@@ -29,7 +29,7 @@ def draw_final_values(sheet: Sheet, quantity: Quantity, x: str, marks: Sequence[
     frame = all_runs[[run[value] is not None and (x != "nodes" or run[x] is not None) for run in records(all_runs)]]
     if frame.empty:
         raise LookupError(f"no finished run has both {x} and {value}")
-    sheet = replace(sheet, frame=frame).apart(value)
+    sheet = replace(sheet, frame=frame)
     keys = sheet.keys
     point_keys = keys if x in keys else [*keys, x]
     means = frames.fold(frame, point_keys, [value])

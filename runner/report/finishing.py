@@ -10,9 +10,9 @@ from matplotlib.figure import Figure
 
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.report.fitting import fit_labels, fit_width
-from distsgd.runner.report.looks import STYLE, Wording, add_legend, fill_title, lacking_height, wording_of
-from distsgd.runner.report.naming import check_math, for_a_figure
-from distsgd.runner.report.short_names import shortened
+from distsgd.runner.report.looks import STYLE, Wording, add_legend, fill_title, labelled, lacking_height, wording_of
+from distsgd.runner.report.marks import PUBLISHED
+from distsgd.runner.report.naming import as_read, check_math, for_a_figure
 from distsgd.runner.runs.order import unknown_name
 
 _LEAST_WIDTH_INCHES = 2.0  # for a y axis, a panel and a legend
@@ -36,7 +36,7 @@ def finish(figure: Figure, wanted: Finish) -> str:
     """Apply the changes to the figure, and return its caption."""
     [legend] = figure.legends
     wording = _wording(figure)
-    caption = " ".join(wording.caption.split())
+    caption = " ".join(as_read(wording.caption).split())
     names = _legend_names(wording.names, wanted.lines)
     if wanted.size:
         figure.set_size_inches(*wanted.size)
@@ -67,16 +67,17 @@ def finish(figure: Figure, wanted: Finish) -> str:
 
 @mpl.rc_context(STYLE)
 def shorten_legend(figure: Figure, notes: Sequence[str] = ()) -> None:
-    """Give the lines the names that papers use, and move their other settings to the caption, before `notes`."""
+    """Give the published values of each source one entry, after our lines. Add `notes` to the caption."""
     wording = _wording(figure)
-    names, left_out = shortened(wording.names)
-    _replace_legend(figure, "\n".join(filter(None, [wording.caption, left_out, *notes])).strip(), names)
+    ours = {label: label for label in wording.names if PUBLISHED not in label}
+    sources = {label: f"published ({label.partition(PUBLISHED)[2]}" for label in wording.names if label not in ours}
+    _replace_legend(figure, "\n".join([wording.caption, *notes]).strip(), ours | sources)
 
 
 def whole_caption(figure: Figure) -> str:
     """Return the title and the caption as one paragraph."""
     title = figure.get_suptitle().removesuffix(".")
-    return " ".join(f"{title and f'{title}.'} {_wording(figure).caption}".split())
+    return as_read(" ".join(f"{title and f'{title}.'} {_wording(figure).caption}".split()))
 
 
 @mpl.rc_context(STYLE)
@@ -111,7 +112,7 @@ def _replace_legend(figure: Figure, caption: str, names: Mapping[str, str]) -> N
 
 
 def _wording(figure: Figure) -> Wording:
-    labels = {label: label for axis in figure.axes for label in axis.get_legend_handles_labels()[1]}
+    labels = labelled(figure.axes)
     written = wording_of(figure) or Wording(" ".join(each.get_title().get_text() for each in figure.legends), {})
     kept = {label: name for label, name in written.names.items() if label in labels}  # a script may change the lines
     return Wording(written.caption, kept | {label: label for label in labels if label not in kept})
@@ -119,7 +120,7 @@ def _wording(figure: Figure) -> Wording:
 
 def _legend_names(now: Mapping[str, str], asked: Sequence[str]) -> dict[str, str]:
     """Map each line's label to its new name, in the new order. A line is found by its label or its present name."""
-    labels = dict.fromkeys([*now.values(), *now])
+    labels = dict.fromkeys(map(as_read, [*now.values(), *now]))
     names: dict[str, str] = {}
     for entry in asked:
         label = max((label for label in labels if f"{entry}=".startswith(f"{label}=")), key=len, default=None)
@@ -127,5 +128,7 @@ def _legend_names(now: Mapping[str, str], asked: Sequence[str]) -> dict[str, str
             raise unknown_name("--line", entry, labels)
         typed = entry[len(label) + 1 :]
         check_math("--line", typed)
-        names |= {each: for_a_figure(typed) or name for each, name in now.items() if label in (each, name)}
+        names |= {
+            each: for_a_figure(typed) or name for each, name in now.items() if label in map(as_read, (each, name))
+        }
     return names | {label: name for label, name in now.items() if label not in names}

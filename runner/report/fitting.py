@@ -2,13 +2,13 @@
 
 import itertools
 import math
-import textwrap
 
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.text import Text
 
 from distsgd.runner.report.looks import font_points, text_inches
+from distsgd.runner.report.naming import for_a_figure
 
 _LEAST_COLUMN_INCHES = 1.5  # for a panel and its share of the y axis
 _Y_AXIS_INCHES = 0.55
@@ -59,7 +59,7 @@ def _arrange(figure: Figure, most: int) -> int:
 def _wrap(text: Text, inches: float) -> None:
     words = text.get_text().replace("\n", " ")
     for characters in range(len(words), 0, -1):
-        text.set_text(textwrap.fill(words, characters, break_on_hyphens=False))
+        text.set_text(for_a_figure(words, characters))
         if text_inches(text.get_text(), float(text.get_fontsize())) <= inches:
             return
 

@@ -57,6 +57,7 @@ class Cell:
     _: KW_ONLY
     name: str | None = None  # what readers see instead of the value
     is_best: bool = field(default=False, compare=False)
+    run: Row | None = field(default=None, compare=False, repr=False)  # one of the runs behind a mean
 
 
 @dataclass(frozen=True)
@@ -66,7 +67,8 @@ class Table:
     rows: list[list[Cell]]
     notes: list[str] = field(default_factory=list)
     _: KW_ONLY
-    settings: list[Row] = field(default_factory=list)  # of each row: the other settings that differ, for CSV and JSON
+    settings: list[Row] = field(default_factory=list)  # of each row: more columns, only for CSV and JSON
+    basic: Sequence[str] = ()  # the keys that `settings` always has, so that a CSV without rows has them too
     about_best: str = ""  # the note of a format that marks the best values
 
     def sorted_by(self, keys: str) -> "Table":
@@ -176,7 +178,7 @@ def csv_text(table: Table) -> str:
     rows = [[getattr(row[index], attribute) for index, attribute, _ in fields] for row in table.rows]
     for row, settings in zip(rows, table.settings, strict=False):
         row += settings.values()
-    return csv_lines([[*(name for _, _, name in fields), *next(iter(table.settings), ())], *rows])
+    return csv_lines([[*(name for _, _, name in fields), *next(iter(table.settings), table.basic)], *rows])
 
 
 def csv_lines(rows: Iterable[Iterable[object]]) -> str:

@@ -6,10 +6,13 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+from distsgd.errors import as_typed
+from distsgd.runner.config import has, select
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import GROUPS, ledger, settings_in
 from distsgd.runner.report import baseline, curves
 from distsgd.runner.report.derived import Frame, frame_of, records, said_once, tell_apart, with_scaling
+from distsgd.runner.report.unfinished import StandIn, completed, stand_in
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.finding import configured_values
 from distsgd.runner.runs.metrics import (
@@ -21,8 +24,8 @@ from distsgd.runner.runs.metrics import (
     whose_score,
     why_missing,
 )
-from distsgd.runner.runs.order import grouped, is_number, natural_order, shorten, unknown_name
-from distsgd.runner.runs.run import COUNTS, Run
+from distsgd.runner.runs.order import as_meant, grouped, is_number, natural_order, shorten, unknown_name
+from distsgd.runner.runs.run import COUNTS, Run, is_scalar
 
 Target = float | Mapping[str, float]  # a top-1 or a loss, or {"top1": ..., "loss": ...}
 MODEL_SCORES = ("top1", "top5", "error", "loss", "perplexity", "bits_per_byte")  # these depend on the evaluated model
@@ -49,14 +52,15 @@ _FOLLOWS_FROM = {"topology": ["method"], "lr": ["method", "global_batch_size"], 
 # All settings that can define a row or a line.
 SETTINGS = (
     *("method", "algorithm", "variant", "nodes", "workers", "seed", "identity", *SHOWN, *_IF_NEEDED),
-    *("time_as_for", "scale", "provenance", "tuned", "trial"),
+    *("time_as_for", "scale", "provenance", "shards", "tuned", "trial"),
 )
 _NO_SETTINGS = ("status", "group", "staleness", "run", "inapplicable", "tuned_lr", "error")  # columns of a frame
+_ONLY_IF_SHARED = ("nodes", "global_batch_size", "settings", "sampling", "topology", "optimizer")
 _PHRASES = {
     "experiment": "experiment {}",
     "dataset": "{}",
     "model": "{}",
-    "sampling": "sampling {}",
+    **{key: key + " {}" for key in ("sampling", "topology", "optimizer")},
     "nodes": "{} node(s)",
     "gpus_per_node": "{} process(es) per node",
     "batch_size": "batch {} per process",
@@ -67,35 +71,56 @@ _PHRASES = {
     "launcher": "{} launcher",
     "clock": "{} clock",
     **{key: key + " {}" for key in OF_VIRTUAL_RUNS},
+    "measured_with": "measured with {}",
     "shared_settings": "{}",
     "settings": "{}",
 }
 
 
-def summaries(runs: Iterable[Run], asked: Iterable[str] = ()) -> Frame:
-    """Return one row per finished run, with None for missing values. Raise LookupError if no run has finished.
+def summaries(runs: Iterable[Run], asked: Iterable[str] = (), *, unfinished: bool = False) -> Frame:
+    """Return one row per finished run, with None for missing values. Raise LookupError if there is no row.
 
     `asked` adds columns from the configuration, such as `algorithm.H`. The column `inapplicable` lists those that
-    a run does not have, and the column `run` holds the `Run`.
+    a run does not have, and the column `run` holds the `Run`. With `unfinished`, the other runs get rows too.
     """
+    runs = [*runs]
     finished = [run for run in runs if run.summary is not None]
-    if not finished:
+    lacking = [run for run in map(stand_in, runs) if isinstance(run, StandIn)] if unfinished else []
+    if not finished and not lacking:
         raise LookupError("none of the runs has finished; `experiments list` shows their status")
-    rows = tell_apart(run.values | {"run": run} for run in finished)
+    rows = tell_apart(completed([run.values | {"run": run} for run in (*finished, *lacking)]))
     for row in rows:
         row["inapplicable"] = ("topology",) if row.get("topology") == "none" else ()
     for key in asked:
         if key == "lr":
             rows = [row | {"lr": row["run"].values.get("lr")} for row in rows]
         elif is_configured(key) and not any(key in row for row in rows):
-            _, values = configured_values(finished, key, SETTINGS, "a row, a column or a line")
-            for row, run in zip(rows, finished, strict=True):
-                row[key] = values.get(run.folder)
-                row["inapplicable"] += () if run.folder in values else (key,)
+            values = _configured(key, finished, lacking)
+            for row in rows:
+                row[key] = values.get(id(row["run"]))
+                row["inapplicable"] += () if id(row["run"]) in values else (key,)
     for row, speedup in zip(rows, baseline.speedups(finished), strict=False):
         row["speedup_over_one"] = speedup
     frame = frame_of(rows, (*SHOWN, "nodes", "workers", "seed"))
-    return with_scaling(frame, ("method", "topology", "settings", *SHOWN))
+    return with_scaling(frame, ("method", "topology", "settings", "provenance", "launcher", "device", "gpu", *SHOWN))
+
+
+def _configured(key: str, finished: list[Run], lacking: Sequence[StandIn]) -> dict[int, Any]:
+    """Return the values of a key of the configuration, by the id of each run that has it."""
+    dotted = f"choices.{key}" if key in GROUPS else key
+    found = {id(run): select(run.config, dotted) for run in lacking if has(run.config, dotted)}
+    found = {run: as_meant(value if is_scalar(value) else as_typed(value)) for run, value in found.items()}
+    try:
+        _, values = configured_values(finished, key, SETTINGS, "a row, a column or a line")
+    except ConfigError:
+        if not found:
+            raise
+        values = {}
+    return found | {id(run): values[run.folder] for run in finished if run.folder in values}
+
+
+def has_finished(run: Row) -> bool:
+    return run["run"].summary is not None
 
 
 def is_configured(key: str) -> bool:
@@ -105,20 +130,22 @@ def is_configured(key: str) -> bool:
 
 def refuse_mixtures(frame: Frame, besides: Iterable[str] = ()) -> None:
     """Refuse runs with different clocks, or from different scales of a study, unless that key is in `besides`."""
+    finished = [*filter(has_finished, records(frame))]
     for key in ("clock", "scale"):
-        if key not in besides and len(values := sorted(frame[key].dropna().unique())) > 1:
+        if key not in besides and len(values := sorted({run[key] for run in finished} - {None})) > 1:
             remedy = f"choose one with --where {key}={values[0]}, or show all with --mixed"
             raise ConfigError(key, ..., f"these runs mix {' and '.join(values)}, which are not comparable", remedy)
 
 
-def with_spent_to(frame: Frame, runs: Iterable[Run], target: Target) -> tuple[Frame, list[str]]:
+def with_spent_to(frame: Frame, target: Target) -> tuple[Frame, list[str]]:
     """Add the time, bytes and steps until each run first reached the target. Also return what could not be read."""
     rows, problems = records(frame), []
-    for row, run in zip(rows, (run for run in runs if run.summary is not None), strict=True):
+    for row in rows:
+        run = row["run"]
         kind = run.values.get("judged_by") or "top1"
         score = target.get(kind) if isinstance(target, Mapping) else target
         row |= dict.fromkeys(sorted(TO_A_TARGET))
-        if score is not None and not run.timing_only:
+        if score is not None and has_finished(row) and not run.timing_only:
             spent, problem = curves.costs_of_target(run, score)
             row |= spent
             problems += [problem] if problem else []
@@ -134,11 +161,11 @@ def check_target(target: float, frame: Frame) -> None:
 def fold(frame: Frame, by: Sequence[str], values: Sequence[str]) -> Frame:
     """Combine the runs that agree in `by` into one row with `runs` and each value's mean, std, low, high and n.
 
-    None is left out. NaN makes the mean NaN, so that a diverged run stays visible.
+    Unfinished runs and None are left out. NaN makes the mean NaN, so that a diverged run stays visible.
     """
     rows = []
     for key, group in grouped(records(frame), by).items():
-        row = dict(zip(by, key, strict=True), runs=len(group))
+        row = dict(zip(by, key, strict=True), runs=sum(map(has_finished, group)))
         for value in values:
             present = [float(run[value]) for run in group if run[value] is not None]
             row[f"{value}_mean"], row[f"{value}_std"] = mean_and_std(present)
@@ -189,19 +216,10 @@ def differs(frame: Frame, key: str, within: Sequence[str] = ()) -> bool:
 
 def tells_apart(frame: Frame, key: str, keys: Sequence[str]) -> bool:
     """Return whether `key` splits a group of runs that agree in `keys`. Unlike in `differs`, null always counts."""
-    return key in frame and len(grouped(records(frame), [*keys, key])) > len(grouped(records(frame), keys))
-
-
-def timed_apart(frame: Frame, keys: Sequence[str]) -> list[str]:
-    """Extend `keys` so that no mean mixes scales, clocks, provenance or times modelled for different models."""
-    keys = [*keys, *(key for key in ("scale", "clock", "provenance") if key not in keys and differs(frame, key))]
-    return [*keys, "time_as_for"] if differs(frame, "time_as_for", within=keys) else keys
-
-
-def evaluated_apart(frame: Frame, keys: Sequence[str], values: Sequence[str]) -> list[str]:
-    """Extend `keys` so that no mean mixes the scores of different evaluated models."""
-    mixed = any(value in MODEL_SCORES for value in values) and len(evaluated(records(frame))) > 1
-    return [*keys, "evaluated_model"] if mixed and "evaluated_model" not in keys else list(keys)
+    if key not in frame:
+        return False
+    rows = set(zip(*(frame[name].tolist() for name in (key, *keys) if name in frame), strict=True))
+    return len(rows) > len({row[1:] for row in rows})
 
 
 def judged_by(runs: Iterable[Mapping[Any, Any]]) -> list[str]:
@@ -251,20 +269,33 @@ def check_values(option: str, values: Sequence[str] | None, frame: Frame) -> Non
 
 def setting_sentence(frame: Frame, besides: Iterable[str] = ()) -> str:
     """List the runs' settings, except those in `besides`: `digits, mlp, 4 nodes, ..., wall clock`."""
-    parts, besides = [], set(besides)
+    parts, besides, runs = [], set(besides), records(frame)
     if "problem" in frame and "problem" not in besides:
         parts += sorted({f"{run['problem']} problem" for run in records(frame) if has_optimum(run)})
     for key, phrase in _PHRASES.items():
         if key in besides or key not in frame or (key == "experiment" and frame[key].isna().any()):
             continue
-        values = sorted(frame[key].dropna().unique(), key=natural_order)
+        values = sorted({run[key] for run in runs if applies(key, run)}, key=natural_order)
         given_in_steps = key == "epochs" and (any(value % 1 for value in values) or all_have_optimum(frame))
-        in_columns = key in ("nodes", "global_batch_size", "settings") and len(values) > 1
-        is_usual = values in ([], [""], ["none"], ["float32"], ["global_batches"])
+        in_columns = key in _ONLY_IF_SHARED and len(values) > 1
+        is_usual = values in ([], [""], ["none"], ["float32"])
+        in_columns |= key == "measured_with" and differs(frame, key)
         if not is_usual and not given_in_steps and not in_columns:
             text = phrase.format(shorten([f"{value:g}" if isinstance(value, float) else value for value in values]))
             parts.append(re.sub(r"\((e?s)\)", "" if values == [1] else r"\1", text))
     return re.sub(r"optimizer\.\w*lr=tune\b", "tuned learning rates", ", ".join(parts))
+
+
+def applies(key: str, run: Row) -> bool:
+    """Return whether a setting has an effect on the run."""
+    has_data = run.get("dataset") is not None
+    needs = {"topology": run.get(key) != "none", "sampling": has_data, "optimizer": has_data or has_optimum(run)}
+    return run.get(key) is not None and needs.get(key, True)
+
+
+def is_in_steps(run: Row) -> bool:
+    """Return whether a run's length was given in steps or tokens, so that its epochs depend on its size."""
+    return bool({"steps", "tokens"} & _changed_settings(run).keys())
 
 
 def all_have_optimum(frame: Frame) -> bool:
@@ -346,32 +377,6 @@ def optimizers_note(frame: Frame) -> list[str]:
     [(commonest, _)] = Counter(row["optimizer"] for row in rows).most_common(1)
     remedy = "" if "Muon" in names else f"; set optimizer={commonest} to use one for all"  # MuLoCo needs Muon
     return [f"The methods use different optimizers ({', '.join(names)}){remedy}."]
-
-
-def seeds_note(frame: Frame, by: Sequence[str]) -> list[str]:
-    """Warn of means over runs that differ in more than the seed."""
-    candidates = ("method", "topology", *SHOWN, "settings", "lr", "nodes", "workers")
-    others = [key for key in _IF_NEEDED if key not in candidates and key != "evaluated_model"]
-    mixed = [key for key in candidates if differs(frame, key, within=by)]
-    if mixed := mixed or [key for key in others if differs(frame, key, within=by)]:
-        named = [name for key in mixed for name in (_mixed_settings(frame, by) if key == "settings" else [key])]
-        return [f"Caution: some means are over runs that differ in {shorten(named)}, not only in the seed."]
-    if len(grouped(records(frame), [*by, "seed"])) < len(frame):
-        return ["Caution: some means include a seed twice, so another setting differs. Select runs with --where."]
-    return []
-
-
-def _mixed_settings(frame: Frame, by: Sequence[str]) -> list[str]:
-    """Name the keys of the configuration in which runs differ although they agree in `by`."""
-    groups = [[*map(_changed_settings, runs)] for runs in grouped(records(frame), by).values()]
-    keys = {key for runs in groups for run in runs for key in run if any(each.get(key) != run[key] for each in runs)}
-    return sorted(keys) or ["settings"]
-
-
-def cells_note(frame: Frame, by: Sequence[str]) -> list[str]:
-    """Warn if the cells of a grid differ in more than its rows and columns."""
-    mixed = [key for key in SHOWN if key not in by and differs(frame, key)]
-    return [f"Caution: the cells differ in {shorten(mixed)} too; narrow them down with --where."] if mixed else []
 
 
 def stopped_note(frame: Frame) -> list[str]:

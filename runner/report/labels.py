@@ -50,7 +50,7 @@ class Theme:
 
     def words(self, key: str, value: Any) -> str:
         """Describe a setting, as in `8 nodes`."""
-        return self.name(value) or _words(key, value)
+        return self.name(value) or for_a_figure(_words(key, value))
 
 
 class Labels:
@@ -180,8 +180,6 @@ def _words(key: str, value: Any) -> str:
         return f"{value} {key if value != 1 else key[:-1]}"
     if key == "clock":
         return f"{value} clock"
-    if (key, value) == ("method", "dpsgd"):  # unlike sgp, and unlike the D-PSGD in the SGP paper
-        return "dpsgd (overlapped)"
     if isinstance(value, bool):
         return f"{header_of(key)} {str(value).lower()}"
     if isinstance(value, str):

@@ -2,14 +2,15 @@
 
 import copy
 import math
-import textwrap
+import re
 import warnings
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from distsgd.runner.errors import require
 from distsgd.runner.report.labels import Labels
-from distsgd.runner.report.short_names import PUBLISHED
+from distsgd.runner.report.marks import PUBLISHED
+from distsgd.runner.report.naming import for_a_figure, word_by_word
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -17,6 +18,8 @@ if TYPE_CHECKING:
 
 STYLE: dict[Any, Any] = {
     "font.size": 9,
+    "text.usetex": False,  # `for_a_figure` relies on these two, whatever the user's matplotlibrc says
+    "text.parse_math": True,
     "axes.spines.top": False,
     "axes.spines.right": False,
     "axes.grid": True,
@@ -32,6 +35,7 @@ STYLE: dict[Any, Any] = {
 }
 
 MOST_PANELS = 24
+_UNNAMED = re.compile(r"_(child|container)\d+|_nolegend_")  # matplotlib's labels for what was given none
 _NARROW_FIGURE_INCHES = 4.5  # a narrower figure, such as one column of a paper, gets a smaller legend font
 _LEAST_PANEL_INCHES = 0.9
 _LEAST_LOG_RATIO = 6  # a shorter logarithmic axis may have only one tick at 1, 2 or 5, or none
@@ -56,7 +60,7 @@ def panels_of(
     entries = [_entry(text, width) for text in labels.texts]
     rows = -(-len(entries) // _columns(width, entries)) + sum(entry.count("\n") for entry in entries)
     figure = Figure(figsize=(width, 3.0 * height + 0.19 * (lines + rows)), layout="constrained")
-    figure.suptitle(fill_title(figure, title), fontsize=11, fontweight="bold", x=0.01, ha="left")
+    figure.suptitle(fill_title(figure, word_by_word(title)), fontsize=11, fontweight="bold", x=0.01, ha="left")
     axes = list(figure.subplots(height, columns, sharey=sharey, squeeze=False).flat)
     for axis in axes[count:]:
         axis.remove()
@@ -96,6 +100,8 @@ def completed(figure: "Figure", y_label: str, caption: str) -> "Figure":
     figure.axes[0].set_ylabel(y_label)
     for axis in figure.axes:
         let_all_show(axis)
+        for label in (axis.xaxis.label, axis.yaxis.label):
+            label.set_text(word_by_word(label.get_text()))
     add_legend(figure, figure.axes, caption)
     return figure
 
@@ -160,10 +166,7 @@ def add_legend(figure: "Figure", axes: "Sequence[Axes]", caption: str, names: Ma
 
     width = float(figure.get_figwidth())
     points = font_points(width)
-    handles: dict[str, Any] = {}
-    for axis in axes:
-        for handle, text in zip(*axis.get_legend_handles_labels(), strict=True):
-            handles.setdefault(text, handle)
+    handles = labelled(axes)
     names = names or {text: text for text in handles}
     vars(figure)["wording"] = Wording(caption, names)
     samples: dict[tuple[str, str], list[Any]] = {}
@@ -172,18 +175,31 @@ def add_legend(figure: "Figure", axes: "Sequence[Axes]", caption: str, names: Ma
     entries = [_entry(name, width, points) for name, _ in samples]
     legend = figure.legend(
         [_sample_of(lines, points) for lines in samples.values()],
-        entries,
+        ["entry"] * len(entries),
         handler_map={tuple: HandlerTuple(ndivide=None, pad=0.7)},
         loc="outside lower left",
         ncols=_fitting_columns(width, entries, points),
         columnspacing=1.2,
         fontsize=points,
-        title=_fill(caption, width, 8),
+        title=_fill(word_by_word(caption), width, 8),
         title_fontsize=8,
         alignment="left",
         handlelength=3,
     )
     legend.get_title().set_color("0.35")
+    for text, entry in zip(legend.get_texts(), entries, strict=True):  # only now, or a leading _ would hide it
+        text.set_text(entry)
+
+
+def labelled(axes: "Sequence[Axes]") -> dict[str, Any]:
+    """Return the first thing that was drawn with each label. Unlike in matplotlib, a label may begin with _."""
+    handles: dict[str, Any] = {}
+    for axis in axes:
+        drawn: list[Any] = [*axis.get_children(), *axis.containers]
+        for handle in drawn:
+            if isinstance(label := handle.get_label(), str) and label and not _UNNAMED.fullmatch(label):
+                handles.setdefault(label, handle)
+    return handles
 
 
 def _sample_of(lines: Sequence[Any], points: int) -> Any:
@@ -207,14 +223,12 @@ def _fitting_columns(width: float, entries: Sequence[str], points: int) -> int:
 
 def _entry(text: str, width: float, points: int = 9) -> str:
     """Wrap a legend entry. The sample of the line is about 8 characters wide."""
-    return textwrap.fill(text, _characters(width, points) - 8)
+    return for_a_figure(text, _characters(width, points) - 8)
 
 
 def _fill(text: str, width: float, points: int) -> str:
     """Wrap each line of the text to a width in inches."""
-    return "\n".join(
-        textwrap.fill(line, _characters(width, points), break_on_hyphens=False) for line in text.split("\n")
-    )
+    return for_a_figure(text, _characters(width, points))
 
 
 def _characters(width: float, points: int) -> int:

@@ -6,12 +6,12 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.report.labels import Labels
-from distsgd.runner.report.short_names import PUBLISHED
 from distsgd.runner.runs.order import Key
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
+PUBLISHED = ", published ("  # the label of a published value has this between its method and its source
 _LIKE_OURS = "A published value has the colour and shape of our line for its method."
 _SIGNS = {  # the sign inside the markers of each source, and how the caption calls it
     "": "Hollow markers",

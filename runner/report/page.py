@@ -11,6 +11,7 @@ from matplotlib.figure import Figure
 
 from distsgd.runner.report.figures import rendered
 from distsgd.runner.report.formats import Table
+from distsgd.runner.report.naming import as_read
 
 
 @dataclass(frozen=True)
@@ -63,4 +64,4 @@ def picture(figure: Figure) -> Picture:
     """Return the figure as an inline SVG with its alternative text."""
     svg = rendered(figure, "svg", **{"svg.fonttype": "path"})  # the reader may lack our font
     uri = f"data:image/svg+xml;base64,{base64.b64encode(svg).decode()}"
-    return Picture(uri, figure.get_suptitle().replace("\n", " "))
+    return Picture(uri, as_read(figure.get_suptitle()).replace("\n", " "))

@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from statistics import median
 from typing import TYPE_CHECKING, Any
 
@@ -11,6 +11,8 @@ from distsgd.runner.report.curves import costs_of_target
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.report.labels import Labels
 from distsgd.runner.report.looks import STYLE, completed, panels_of
+from distsgd.runner.report.unfinished import StandIn, why
+from distsgd.runner.runs.order import in_order
 from distsgd.runner.runs.run import Run
 
 if TYPE_CHECKING:
@@ -21,12 +23,12 @@ TARGET = 5e-7  # the authors' error of 1e-6 is twice our loss
 TOLERANCE = 0.25
 PROBLEM = {"problem": "quadratic", "problem.dimension": 10, "problem.mu": 0.5, "problem.L": 1}
 PROBLEM |= {"problem.distance": 100, "problem.noise": 0, "optimizer.momentum": 0, "schedule": "constant"}
-METHODS = {  # our label -> our name, and the authors'
-    "allreduce": ("AllReduce", "All-reduce"),
-    "d2": ("D²", "D2"),
-    "gradient_tracking": ("Gradient tracking", "Gradient tracking"),
-    "relaysgd": ("RelaySGD", "RelaySum/Model"),
-    "sgp (rounds=2)": ("SGP", "SGP"),
+METHODS = {  # the authors' names
+    "allreduce": "All-reduce",
+    "d2": "D2",
+    "gradient_tracking": "Gradient tracking",
+    "relaysgd": "RelaySum/Model",
+    "sgp (rounds=2)": "SGP",
 }
 GRAPHS = {"one_peer_exponential": "exponential", "none": "ring"}  # the authors list AllReduce under each graph
 AUTHORS = "the authors' median and range"
@@ -45,10 +47,6 @@ class Point:
     theirs: dict[str, str] | None
 
     @property
-    def name(self) -> str:
-        return METHODS.get(self.method, (self.method,))[0]
-
-    @property
     def published(self) -> tuple[float, float, float]:
         """The authors' median, least and most steps."""
         assert self.theirs is not None
@@ -62,9 +60,34 @@ class Point:
 
 
 def beside_published(runs: Sequence[Run]) -> "tuple[Table, Figure]":
-    """Return the table and the figure of the finished runs."""
+    """Return the table and the figure of the runs."""
     points = points_of(runs)
-    return _table(points), _figure(points)
+    return _with_reasons(_table(points), runs), _figure(points)
+
+
+def is_one_setting(runs: Sequence[Run]) -> bool:
+    """Return whether the runs of each point differ only in their seeds. A user's sweep may break that."""
+    places = [(*_place(run), run.values["seed"]) for run in runs if run.summary is not None]
+    return len({*places}) == len(places)
+
+
+def _place(run: Run) -> tuple[str, str, Any, int]:
+    problem = run.config.get("problem", {}) if isinstance(run, StandIn) else {}
+    heterogeneity = problem.get("heterogeneity", run.settings.get("problem.heterogeneity", 0))
+    return run.values["method"], run.values["topology"], heterogeneity, run.values["workers"]
+
+
+def _with_reasons(table: Table, runs: Sequence[Run]) -> Table:
+    """Say why seeds are missing. A point without any gets a row too."""
+    seeds: dict[tuple[Any, ...], list[Run]] = {}
+    for run in (run for run in runs if run.readable):
+        seeds.setdefault(_place(run), []).append(run)
+    if not any(map(why, seeds.values())):
+        return table
+    rows = {tuple(cell.value for cell in row[:4]): row for row in table.rows}
+    empty = [Cell(0), *[Cell(None)] * (len(table.columns) - 5)]
+    cells = [[*rows.get(place, [*map(Cell, place), *empty]), Cell(why(seeds[place]))] for place in in_order(seeds)]
+    return replace(table, columns=[*table.columns, Column("reason", "reason", wraps=True)], rows=cells)
 
 
 def points_of(runs: Sequence[Run]) -> list[Point]:
@@ -74,14 +97,13 @@ def points_of(runs: Sequence[Run]) -> list[Point]:
     }
     groups: dict[tuple[str, str, float, int, bool], list[Run]] = {}
     for run in (run for run in runs if run.summary is not None):
-        values, settings = run.values, run.settings
+        settings = run.settings
         is_theirs = all(settings.get(key) == value for key, value in PROBLEM.items())
         is_theirs &= (settings.get("topology.children", 2), settings.get("topology.root_children", 1)) == (2, 1)
-        key = values["method"], values["topology"], settings.get("problem.heterogeneity", 0), values["workers"]
-        groups.setdefault((*key, is_theirs), []).append(run)
+        groups.setdefault((*_place(run), is_theirs), []).append(run)
     points = []
     for (method, topology, heterogeneity, workers, is_theirs), own in sorted(groups.items()):
-        name = METHODS[method][1] if is_theirs and method in METHODS else ""
+        name = METHODS.get(method, "") if is_theirs else ""
         row = theirs.get((name, GRAPHS.get(topology, topology), heterogeneity, workers))
         steps = [costs_of_target(run, TARGET)[0]["steps_to_target"] or math.inf for run in own]
         points.append(Point(method, topology, heterogeneity, workers, steps, [run.values["lr"] for run in own], row))
@@ -105,7 +127,7 @@ def _table(points: Sequence[Point]) -> Table:
     rows = []
     for point in points:
         steps = median(point.steps)
-        values: list[Any] = [point.name, point.topology, point.heterogeneity, point.workers, len(point.steps)]
+        values: list[Any] = [point.method, point.topology, point.heterogeneity, point.workers, len(point.steps)]
         values += [median(point.rates), steps if steps < math.inf else "never"]
         if point.theirs is None:
             values += [None] * 4
@@ -151,7 +173,7 @@ def _draw(axis: "Axes", points: Sequence[Point], look: dict[str, Any]) -> None:
     if not points:
         return
     first = points[0]
-    label = first.name if first.topology in GRAPHS else f"{first.name}, {first.topology}"
+    label = first.method if first.topology in GRAPHS else f"{first.method}, {first.topology}"
     steps = [middle if (middle := median(point.steps)) < math.inf else math.nan for point in points]
     axis.plot([point.workers for point in points], steps, label=label, **look)
     for point in (point for point in points if point.theirs):

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from distsgd.runner.report.labels import Labels
 from distsgd.runner.report.looks import LOG_RATIO, STYLE
+from distsgd.runner.report.naming import for_a_figure, word_by_word
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -37,7 +38,7 @@ def draw_searches(searches: Sequence[Tried]) -> "Figure":
     columns = -(-len(shown) // rows)
     methods = [(method,) for method in dict.fromkeys(each.method for each in shown)]
     labels = Labels(["method"], methods[:1], among=methods)
-    with mpl.rc_context(STYLE | {"text.parse_math": False}):
+    with mpl.rc_context(STYLE):
         figure = _empty(rows, columns, title_lines=1 + max(_title(each).count("\n") for each in shown))
         axes = [*figure.subplots(rows, columns, squeeze=False).flat]
         for axis, search in zip(axes, shown, strict=False):
@@ -77,7 +78,7 @@ def _empty(rows: int, columns: int, title_lines: int) -> "Figure":
 
 
 def _title(search: Tried) -> str:
-    return textwrap.fill(search.name, 36)
+    return for_a_figure(word_by_word(search.name), 36)
 
 
 def _draw(axis: "Axes", search: Tried, colour: str) -> None:

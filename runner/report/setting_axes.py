@@ -2,12 +2,12 @@
 
 import math
 import statistics
-import textwrap
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from distsgd.errors import as_typed
 from distsgd.runner.report.labels import Theme
+from distsgd.runner.report.naming import for_a_figure
 from distsgd.runner.runs.order import is_number, natural_order
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ class SettingAxis:
     def show(self, axis: "Axes") -> None:
         values = self.values
         if not self.is_numeric:
-            texts = [self.theme.name(value) or textwrap.fill(as_typed(value), 22) for value in values]
+            texts = [self.theme.name(value) or for_a_figure(as_typed(value), 22) for value in values]
             slant: dict[str, Any] = {"rotation": 30, "ha": "right"} if sum(map(len, texts)) > 30 else {}
             axis.set_xticks(range(len(values)), texts, **slant)
             axis.set_xlim(-0.5, len(values) - 0.5)

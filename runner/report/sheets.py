@@ -5,13 +5,14 @@ from dataclasses import dataclass, field, replace
 
 from distsgd.runner.config import RATES
 from distsgd.runner.report import captions, frames
+from distsgd.runner.report.alike import SIZES, followers, kept_apart
 from distsgd.runner.report.derived import Frame, records, said_once
 from distsgd.runner.report.labels import Labels, Theme
+from distsgd.runner.report.naming import for_a_figure
 from distsgd.runner.report.spreading import once_each, spread, spread_note
 from distsgd.runner.runs.metrics import header_of
 from distsgd.runner.runs.order import Key, grouped, in_order, shorten
 
-_SIZES = ("nodes", "workers", "gpus_per_node", "batch_size", "global_batch_size", "epochs", "steps")
 _TASK = ("dataset", "model", "problem")  # panels that differ in these have their own y axes
 _MOST_RATES = 24  # in a caption
 
@@ -30,12 +31,6 @@ class Sheet:
     def shares_y(self) -> bool:
         return not {*self.panels} & {*_TASK}
 
-    def apart(self, value: str) -> "Sheet":
-        """Add the keys that keep incomparable times and scores out of one mean."""
-        return replace(
-            self, keys=frames.evaluated_apart(self.frame, frames.timed_apart(self.frame, self.keys), [value])
-        )
-
     def panel_of(self, line: Key) -> Key:
         return tuple(line[self.keys.index(key)] for key in self.panels)
 
@@ -48,7 +43,7 @@ class Sheet:
 
     def title(self, line: Key, more: str = "") -> str:
         """Return the title of a line's panel."""
-        return ", ".join(filter(None, [*map(self.theme.words, self.panels, self.panel_of(line)), more]))
+        return ", ".join(filter(None, [*map(self.theme.words, self.panels, self.panel_of(line)), for_a_figure(more)]))
 
     def per_row(self, lines: Iterable[Key]) -> int:
         """Return the number of panels side by side. With two settings, the last one changes along a row."""
@@ -64,8 +59,10 @@ class Sheet:
         return "\n".join([caption, *self.notes])
 
 
-def sheet_of(frame: Frame, by: Sequence[str] | None, x: str | None, panels: Sequence[str], theme: Theme) -> Sheet:
-    """Divide the runs. `x` is the setting on the x axis, if it has one. By default, each other setting makes lines."""
+def sheet_of(
+    frame: Frame, by: Sequence[str] | None, x: str | None, value: str, panels: Sequence[str], theme: Theme
+) -> Sheet:
+    """Divide the runs for a figure of `value`. `x` is the setting on the x axis, if any. Each other one makes lines."""
     axes = [*dict.fromkeys([*panels, *([x] if x else [])])]
     has_free_rates = not by and axes not in ([], ["nodes"])  # each panel or point may have its own rate
     frame = said_once(frame, [*axes, *(by or ()), *(["lr"] if has_free_rates else [])])
@@ -80,6 +77,10 @@ def sheet_of(frame: Frame, by: Sequence[str] | None, x: str | None, panels: Sequ
         keys, left_out = _without_followers(frame, keys, x, panels)
         notes += left_out
     keys += [key for key in panels if key not in keys]
+    asked = [*dict.fromkeys([*keys, *axes])]
+    frame, of_points = kept_apart(frame, asked, [value])
+    keys += of_points[len(asked) :]
+    notes += followers(frame, of_points)
     hides_rates = has_free_rates and frames.differs(frame, "lr") and not {"lr", *RATES} & {*keys, *axes}
     sheet = Sheet(frame, keys, panels, theme)
     return replace(sheet, notes=[*notes, *(_rates_note(sheet) if hides_rates or "tuned_lr" in frame else [])])
@@ -93,16 +94,13 @@ def _without_followers(
     notes = []
     if "optimizer" in kept and not frames.differs(frame, "optimizer", ["method"]):
         kept.remove("optimizer")
-        users = grouped(records(frame), ["optimizer"])
-        methods = {name: ", ".join(dict.fromkeys(run["method"] for run in runs)) for (name,), runs in users.items()}
-        notes.append(f"Optimizers: {'; '.join(f'{name} for {listed}' for name, listed in methods.items())}.")
     swept = [key for key in kept[1:] if frames.differs(frame, key, ["method"])]
     if with_panels := [key for key in swept if not frames.differs(frame, key, ["method", *panels])]:
         kept = [key for key in kept if key not in with_panels]
         notes.append(f"The panels also differ in {', '.join(map(header_of, with_panels))}.")
     for key in reversed(swept) if x and x != "nodes" else ():
         others = [other for other in kept if other != key]
-        may_follow = key == "lr" or (key in _SIZES and x in _SIZES)
+        may_follow = key == "lr" or (key in SIZES and x in SIZES)
         if may_follow and not frames.tells_apart(frame, key, [*others, *panels, str(x)]):
             kept = others
     return kept, notes

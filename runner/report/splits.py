@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.report.looks import STYLE
+from distsgd.runner.report.naming import word_by_word
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -21,12 +22,12 @@ def draw_splits(counts: "Mapping[str, NDArray[Any]]") -> "Figure":
     columns = min(len(counts), PER_ROW)
     rows = -(-len(counts) // columns)
     most = max(each.max() for each in counts.values())
-    with mpl.rc_context(STYLE | {"axes.grid": False, "text.parse_math": False}):
+    with mpl.rc_context(STYLE | {"axes.grid": False}):
         figure = Figure(figsize=(3.4 * columns + 1, 2.8 * rows), layout="constrained")
         axes = [*figure.subplots(rows, columns, squeeze=False).flat]
         for axis, (title, table) in zip(axes, counts.items(), strict=False):
             image = axis.imshow(table.T, cmap="Blues", vmin=0, vmax=most, origin="lower", aspect="auto")
-            axis.set_title(title, fontsize=9)
+            axis.set_title(word_by_word(title), fontsize=9)
             axis.set(xlabel="worker", ylabel="class")
             axis.xaxis.set_major_locator(MaxNLocator(8, integer=True))
             axis.yaxis.set_major_locator(MaxNLocator(10, integer=True))

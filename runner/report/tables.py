@@ -1,6 +1,5 @@
 """The three kinds of table: a list of runs, a comparison of methods, and a grid of two settings."""
 
-from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
@@ -8,21 +7,36 @@ from typing import Any
 
 from distsgd.runner.errors import require
 from distsgd.runner.report import baseline, frames
-from distsgd.runner.report.best import METHOD_KEYS, with_best
+from distsgd.runner.report.alike import METHOD_KEYS, followers, kept_apart
+from distsgd.runner.report.best import with_best
 from distsgd.runner.report.cautions import cautions
-from distsgd.runner.report.derived import Frame, records, said_once, share_settings, with_provenance
+from distsgd.runner.report.derived import TUNED, Frame, frame_of, records, said_once, share_settings
 from distsgd.runner.report.formats import Cell, Column, Table
+from distsgd.runner.report.provenance import with_provenance
 from distsgd.runner.report.spreading import once_each, spread, spread_note
+from distsgd.runner.report.unfinished import reason_of, status_of, why
 from distsgd.runner.runs.differences import differing
 from distsgd.runner.runs.files import Row
-from distsgd.runner.runs.metrics import EVALUATED, METRICS, TO_A_TARGET, header_of, metric_of, why_missing
-from distsgd.runner.runs.order import Key, grouped, is_number, natural_order, shorten
+from distsgd.runner.runs.metrics import EVALUATED, METRICS, TO_A_TARGET, header_of, metric_of, score_key, why_missing
+from distsgd.runner.runs.order import grouped, is_number, natural_order, shorten
 from distsgd.runner.runs.run import Run
 from distsgd.runner.runs.throughput import SPEEDS
 
+BASIC = (
+    *("method", "topology", "dataset", "model", "sampling", "optimizer", "schedule", "nodes", "gpus_per_node"),
+    *("workers", "batch_size", "epochs", "lr", "clock", "settings", "provenance", "reason"),
+)
+"""The columns that the CSV and the JSON of each comparison or grid have."""
+LISTED = (
+    *("status", "group", "identity", *(key for key in frames.SETTINGS if key not in ("identity", "shards"))),
+    *("top1", "loss", *(score_key(kind, model) for kind in ("top1", "loss") for model in EVALUATED)),
+    *("epoch_time_s", "updated", "reason"),
+)
+"""The columns of each list of runs in CSV and JSON."""
 _DEFAULT_VALUES = ("speedup_over_one", "epoch_time_s", "compute_share", "wait_share", "data_share", "bytes_sent")
 _SPARE = {"method": 2, "workers": 2, "seed": 3, "evaluated_model": 3, "model": 5, "dataset": 6}  # see Column.spare
 _RATE = Column("tuned_lr", "tuned lr", "count")
+_REASON = Column("reason", "reason", wraps=True)
 _EXPLANATIONS = {
     ("compute_share", "wait_share", "data_share"): (
         "Compute, wait and data are the parts of a worker's time spent computing, waiting for the network or other "
@@ -44,8 +58,10 @@ _EXPLANATIONS = {
 def run_list(runs: Sequence[Run]) -> Table:
     """Return one row per run, finished or not, with the reason why it stopped."""
     order = ("group", "method", "workers", "seed", "identity")
-    rows = [run.values | {"updated": _local_time(run), "reason": _reason(run)} for run in runs if run.readable]
+    rows = [run.values | {"updated": _local_time(run), "reason": reason_of(run), "run": run} for run in runs]
+    rows = [row for row in rows if row["run"].readable]
     rows = with_provenance(sorted(rows, key=lambda row: [natural_order(row.get(key)) for key in order]))
+    exported = [{key: row.get(key) for key in LISTED} for row in rows]
     shortened = iter(share_settings(row for row in rows if row.get("settings") is not None))
     rows = [row if row.get("settings") is None else next(shortened) for row in rows]
     clocks = {row.get("clock") for row in rows if row["status"] == "finished"}
@@ -54,10 +70,11 @@ def run_list(runs: Sequence[Run]) -> Table:
     columns += [_metric_column(key, spare=3) for key in frames.shown_scores(rows)]
     columns += [_metric_column("epoch_time_s", spare=6), Column("updated", "when", spare=7)]
     if any(row["reason"] for row in rows):
-        columns.append(Column("reason", "reason", wraps=True))
+        columns.append(_REASON)
     notes = [f"Times on the {clock} clock." for clock in clocks if len(clocks) == 1 and clock]
     cells = [[Cell(row.get(column.key)) for column in columns] for row in rows]
-    return Table("", columns, cells, notes + frames.time_notes(rows))
+    columns = [replace(column, redundant=True) for column in columns]
+    return Table("", columns, cells, notes + frames.time_notes(rows), settings=exported, basic=LISTED)
 
 
 def _listed_settings(rows: list[Row], several_clocks: bool) -> list[str]:
@@ -74,12 +91,6 @@ def _listed_settings(rows: list[Row], several_clocks: bool) -> list[str]:
     return [*keys, "evaluated_model"] if len(frames.evaluated(rows)) > 1 else keys
 
 
-def _reason(run: Run) -> str:
-    if run.values.get("diverged_at") is not None:
-        return f"diverged at step {run.values['diverged_at']}"
-    return (str(run.state.get("reason") or "").strip().splitlines() or [""])[0]
-
-
 def _local_time(run: Run) -> str | None:
     updated = run.state.get("updated", "")
     try:
@@ -90,12 +101,11 @@ def _local_time(run: Run) -> str | None:
 
 
 def comparison(frame: Frame, by: Sequence[str] | None = None, values: Sequence[str] | None = None) -> Table:
-    """Return mean ± std over seeds, with one row per method and differing setting, or per combination of `by`."""
+    """Return mean ± std over seeds, with one row per method and differing setting. The settings `by` come first."""
     frames.check_keys("--by", by, frame)
-    frames.check_values("--values", values, frame)
-    values = values or _default_values(frame)
+    values = _checked_values(frame, values, most=None)
     frame, keys = (said_once(frame, by), by) if by else frames.default_keys(frame)
-    keys = frames.evaluated_apart(frame, frames.timed_apart(frame, keys), values)
+    frame, keys = kept_apart(frame, keys, values)
     means = records(frames.fold(frame, keys, values))
     groups = grouped(records(frame), keys)
     has_rates = _has_rates(frame, keys, values)
@@ -104,7 +114,7 @@ def comparison(frame: Frame, by: Sequence[str] | None = None, values: Sequence[s
         [
             *(Cell(mean[column.key]) for column in columns),
             *([Cell(frames.rates_of(runs))] if has_rates else []),
-            *(_mean(mean, value) for value in values),
+            *(_mean(mean, value, runs) for value in values),
         ]
         for mean, runs in zip(means, groups.values(), strict=True)
     ]
@@ -113,8 +123,8 @@ def comparison(frame: Frame, by: Sequence[str] | None = None, values: Sequence[s
     notes = _notes(frame, keys, values, rows)
     if fewer := [metric_of(key).header for key in values if any(0 < row[f"{key}_n"] < row["runs"] for row in means)]:
         notes.append(f"Some runs lack these values, so their means are over fewer than n runs: {', '.join(fewer)}.")
-    settings = _other_settings(groups, keys)
-    return with_best(Table(frames.setting_sentence(frame, keys), columns, rows, notes, settings=settings))
+    table = Table(frames.setting_sentence(frame, keys), columns, rows, notes)
+    return with_best(_completed(table, [*groups.values()], [*map(_why, groups.values())], keys))
 
 
 def pivot(frame: Frame, rows: str, columns: str, values: Sequence[str] | None = None) -> Table:
@@ -122,41 +132,94 @@ def pivot(frame: Frame, rows: str, columns: str, values: Sequence[str] | None = 
     asked = [key.strip() for key in rows.split(",")]
     frames.check_keys("--rows", asked, frame)
     frames.check_keys("--columns", [columns], frame)
-    frames.check_values("--values", values, frame)
     require(columns not in asked, "--columns", columns, "is also in --rows", "name two different settings")
-    values = values or _default_values(frame)[:1]
+    if not (values := _checked_values(frame, values, most=1)):
+        return comparison(frame, [*asked, columns])
     frame = said_once(frame, [*asked, columns])
     repeated = [columns] if {*METHOD_KEYS} & {*asked} else [*asked, columns]  # a method's own row is shown once
     for key in repeated:
         frame = spread(frame, key, [other for other in (*asked, columns) if other != key])
-    models = {top: frames.evaluated(group) for (top,), group in grouped(records(frame), [columns]).items()}
-    keys = frames.evaluated_apart(frame, [*asked, columns], values)
+    frame, keys = kept_apart(frame, [*asked, columns], values)
+    tops = grouped(records(frame), [columns])
+    models = {top: sorted({run["evaluated_model"] for run in group}) for (top,), group in tops.items()}
     # If the evaluated model was added as a key but each column has only one, the headers name it instead.
-    model_in_header = keys[-1] != columns and all(len(each) <= 1 for each in models.values())
-    down = [key for key in frames.timed_apart(frame, keys[:-1] if model_in_header else keys) if key != columns]
+    model_in_header = "evaluated_model" in keys[len(asked) + 1 :] and all(len(each) == 1 for each in models.values())
+    down = [key for key in keys if key != columns and not (model_in_header and key == "evaluated_model")]
     keys = [*down, columns]
-    means = records(frames.fold(frame, keys, values))
     runs = grouped(records(frame), keys)
+    means = dict(zip(runs, records(frames.fold(frame, keys, values)), strict=True))
     shown = [_value_column(value, frame) for value in values]
-    shown += [_RATE] if _has_rates(frame, keys, values) else []
-    heads, body = [_setting_column(key, means) for key in down], []
+    hides_rates = "lr" not in keys and frames.differs(frame, "lr", [*down, "global_batch_size"])
+    shown += [_RATE] if hides_rates or _has_rates(frame, keys, values) else []
+    heads, body, reasons = [_setting_column(key, [*means.values()]) for key in down], [], []
     for top, model in models.items():
-        suffix = f" ({EVALUATED[model[0]]})" if model_in_header and model else ""
+        suffix = f" ({EVALUATED[model[0]]})" if model_in_header else ""
         heads += [_grid_column(column, columns, top, suffix, is_alone=len(values) == 1) for column in shown]
-    for side, group in grouped(means, down).items():
-        across = {row[columns]: row for row in group}
+    sides = grouped(records(frame), down)
+    for side in sides:
+        cells = {top: runs.get((*side, top), []) for top in models}
         body.append([*map(Cell, side)])
-        for top in models:
-            body[-1] += [_mean(across.get(top, {}), value) for value in values]
-            body[-1] += [Cell(frames.rates_of(runs.get((*side, top), [])))] if _RATE in shown else []
+        for top, own in cells.items():
+            body[-1] += [_grid_cell(means.get((*side, top), {}), value, own) for value in values]
+            body[-1] += [Cell(frames.rates_of(own))] if _RATE in shown else []
+        reasons.append(_why_in_cells(columns, cells))
     title = f"{', '.join(map(header_of, asked))} by {header_of(columns)}"
     title += f": {shown[0].header}" if len(values) == 1 else ""
-    counts = sorted({row["runs"] for row in means})
+    counts = sorted({row["runs"] for row in means.values()} - {0})
     notes = [f"n = {counts[0]}{f' to {counts[-1]}' if len(counts) > 1 else ''} per cell."]
-    notes += spread_note(frame, repeated) + frames.cells_note(frame, keys) + _notes(frame, keys, values, body)
-    settings = _other_settings(grouped(records(frame), down), keys)
+    notes += spread_note(frame, repeated) + _notes(frame, keys, values, body)
     title += f". {frames.setting_sentence(frame, keys)}"
-    return with_best(Table(title, heads, body, notes, settings=settings), columns)
+    return with_best(_completed(Table(title, heads, body, notes), [*sides.values()], reasons, keys), columns)
+
+
+def without_runs() -> Table:
+    """Return the comparison of no runs, for programs."""
+    return Table("", [], [], basic=BASIC)
+
+
+def _checked_values(frame: Frame, values: Sequence[str] | None, most: int | None) -> Sequence[str]:
+    """Return the values to show: those asked for, or the `most` usual ones. There are none if no run has finished."""
+    if not any(map(frames.has_finished, records(frame))):
+        return []
+    frames.check_values("--values", values, frame)
+    return values or _default_values(frame)[:most]
+
+
+def _grid_cell(mean: Row, value: str, runs: Sequence[Row]) -> Cell:
+    cell = _mean(mean, value, runs)
+    return replace(cell, name=status_of(runs[0]["run"])) if runs and not mean["runs"] else cell
+
+
+def _why(runs: Sequence[Row]) -> str:
+    return why([run["run"] for run in runs])
+
+
+def _why_in_cells(setting: str, cells: Mapping[Any, list[Row]]) -> str:
+    """Say why the cells of a grid's row lack results. Those with the same reason are named together."""
+    tops: dict[str, list[Any]] = {}
+    for top, runs in cells.items():
+        tops.setdefault(_why(runs), []).append(top)
+    if len(tops) == 1:
+        return next(iter(tops))
+    return "; ".join(f"{header_of(setting)} {shorten(own)}: {reason}" for reason, own in tops.items() if reason)
+
+
+def _completed(table: Table, groups: Sequence[list[Row]], reasons: Sequence[str], keys: Sequence[str]) -> Table:
+    """Add why rows lack results, and for programs the basic settings and all others in which the runs differ."""
+    if any(reasons):
+        rows = [[*row, Cell(reason)] for row, reason in zip(table.rows, reasons, strict=True)]
+        table = replace(table, columns=[*table.columns, _REASON], rows=rows)
+    varied = differing([run["run"].settings for runs in groups for run in runs])
+    others = [key for key in varied if key not in (*keys, "seed", *METRICS)]
+    others = [key for key in others if key != "algorithm" or "method" not in keys]
+    taken = {column.key for column in table.columns if not column.measured}
+    added = [key for key in dict.fromkeys([*others, *BASIC]) if key not in taken]
+
+    def listed(runs: list[Row], key: str) -> Any:
+        values = sorted({_exported(run, key) for run in runs}, key=natural_order)
+        return values[0] if len(values) == 1 else "; ".join(map(str, values))
+
+    return replace(table, settings=[{key: listed(runs, key) for key in added} for runs in groups])
 
 
 def _grid_column(column: Column, setting: str, top: Any, suffix: str, is_alone: bool) -> Column:
@@ -172,28 +235,16 @@ def _grid_column(column: Column, setting: str, top: Any, suffix: str, is_alone: 
 
 def _has_rates(frame: Frame, keys: Sequence[str], values: Sequence[str]) -> bool:
     """Return whether the table needs a column for tuned rates, because nothing else shows them."""
-    is_shown = "lr" in (*keys, *values) and all(map(is_number, frame["lr"]))
+    is_shown = "lr" in (*keys, *values) and TUNED not in {*frame["lr"]}
     return "tuned_lr" in frame and not is_shown and "tuned_lr" not in values
 
 
-def _other_settings(groups: Mapping[Key, list[Row]], keys: Sequence[str]) -> list[Row]:
-    """Return, for each group of runs, the settings that differ among all runs and have no column yet."""
-    everything = [run["run"].settings for runs in groups.values() for run in runs]
-    others = [key for key in differing(everything) if key not in (*keys, "seed", *METRICS)]
-    others = [key for key in others if key != "algorithm" or "method" not in keys]
-
-    def listed(runs: list[Row], key: str) -> Any:
-        values = sorted({run["run"].settings.get(key) for run in runs}, key=natural_order)
-        return values[0] if len(values) == 1 else "; ".join(map(str, values))
-
-    return [{key: listed(runs, key) for key in others} for runs in groups.values()]
-
-
-def left_out(runs: Sequence[Run]) -> str | None:
-    """Return a note that counts the unfinished runs by status, or None if all have finished."""
-    statuses = [run.status for run in runs if run.summary is None and run.status != "foreign"]
-    counts = sorted(Counter("being prepared" if status == "unknown" else status for status in statuses).items())
-    return f"Left out: {', '.join(f'{count} {status}' for status, count in counts)}." if counts else None
+def _exported(row: Row, key: str) -> Any:
+    """Return a setting as the run has it, whatever the other runs of the table are."""
+    if key in ("provenance", "reason"):
+        return row.get(key) or ""
+    run = row["run"]
+    return run.values.get(key) if key in ("method", "settings") else run.settings.get(key, run.values.get(key))
 
 
 def target_note(target: frames.Target, judged_by: Sequence[str] = ("top1",)) -> str:
@@ -208,9 +259,9 @@ def target_sentence(target: frames.Target, judged_by: Sequence[str]) -> str:
 
 
 def _notes(frame: Frame, keys: Sequence[str], values: Sequence[str], cells: list[list[Cell]]) -> list[str]:
-    notes = frames.seeds_note(frame, keys) + _missed_note(frame, keys, values)
-    frame = once_each(frame)
-    runs = records(frame)
+    notes = followers(frame, keys) + _missed_note(frame, keys, values)
+    runs = [*filter(frames.has_finished, records(once_each(frame)))]
+    frame = frame_of(runs, frame.columns)
     notes += cautions(runs)
     notes += frames.diverged_note(frame)
     notes += frames.stopped_note(frame)
@@ -268,5 +319,6 @@ def _metric_column(key: str, **options: Any) -> Column:
     return Column(key, metric_of(key).header, metric_of(key).kind, **options)
 
 
-def _mean(row: Row, value: str) -> Cell:
-    return Cell(row.get(f"{value}_mean"), row.get(f"{value}_std"), row.get(f"{value}_n", 0))
+def _mean(row: Row, value: str, runs: Sequence[Row]) -> Cell:
+    run = next(filter(frames.has_finished, runs), None)
+    return Cell(row.get(f"{value}_mean"), row.get(f"{value}_std"), row.get(f"{value}_n", 0), run=run)

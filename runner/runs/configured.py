@@ -11,6 +11,7 @@ from typing import Any
 import yaml
 
 from distsgd.core.text import read_text
+from distsgd.runner.config import time_as_for
 from distsgd.runner.identity import NAMED, chosen, provenance, settings, variant
 from distsgd.runner.schema import Config
 
@@ -79,14 +80,18 @@ def part(path: Path, key: str) -> dict[str, Any]:
 def as_summarised(path: Path) -> dict[str, Any]:
     """Return the settings under the keys that a summary uses. A damaged file gives fewer keys, or none."""
     try:
-        config = _entries(path, r"\w+")
+        return summarised(_entries(path, r"\w+"))
     except ValueError:
         return {}
+
+
+def summarised(config: dict[str, Any]) -> dict[str, Any]:
+    """Like `as_summarised`, for a configuration."""
     algorithm, choices, launcher, problem, cost = (
         value if isinstance(value := config.get(key), dict) else {}
         for key in ("algorithm", "choices", "launcher", "problem", "cost")
     )
-    values = config | choices | {group: chosen(Config(config), group) for group in NAMED if group in choices}
+    values = {**config} | choices | {group: chosen(Config(config), group) for group in NAMED if group in choices}
     with contextlib.suppress(LookupError, TypeError, AttributeError, ValueError):
         values |= provenance(Config(config))
         values["variant"] = variant(Config(config))
@@ -95,6 +100,8 @@ def as_summarised(path: Path) -> dict[str, Any]:
     values["clock"] = "virtual" if kind == "simulated" else "wall" if launcher else None
     if kind in ("simulated", "emulated"):
         values["time_as_for"] = cost.get("of")
+        with contextlib.suppress(LookupError, TypeError, AttributeError):
+            values["time_as_for"] = time_as_for(Config(config))
     else:
         values |= dict.fromkeys(("cluster", "cost", "failures"))
     if problem.get("kind") == "none":

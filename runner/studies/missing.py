@@ -6,9 +6,10 @@ from dataclasses import dataclass
 
 from distsgd.runner.configuration.typed import key_of
 from distsgd.runner.identity import is_outside
+from distsgd.runner.report.unfinished import NOT_STARTED
+from distsgd.runner.runs.run import Run
 from distsgd.runner.schema import Settings
 
-NOT_STARTED = "not started"
 MOST_LINES = 24
 
 
@@ -19,6 +20,7 @@ class MissingRun:
     config: Settings
     words: Sequence[str]
     status: str = NOT_STARTED
+    run: Run | None = None  # if it has been started
 
 
 def sentence(study: str, runs: Sequence[MissingRun], finished: int) -> str:

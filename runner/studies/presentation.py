@@ -24,13 +24,14 @@ if TYPE_CHECKING:
 
 
 def table_of(study: Study, runs: Sequence[Run]) -> Table:
-    """Return the study's table, without columns that no run has. Raise LookupError if no run has finished."""
+    """Return the study's table, without columns that no run has. Unfinished runs get rows too."""
     check(study)
-    frame = frames.summaries(runs, [name for key in ("by", "rows", "columns") for name in _names_in(study.table, key)])
+    keys = [name for key in ("by", "rows", "columns") for name in _names_in(study.table, key)]
+    frame = frames.summaries(runs, keys, unfinished=True)
     asked = dict(study.table)
     notes: list[str] = []
     if study.target is not None:
-        frame, unread = frames.with_spent_to(frame, runs, study.target)
+        frame, unread = frames.with_spent_to(frame, study.target)
         notes = [tables.target_note(study.target, frames.judged_by(frame.to_dict("records"))), *unread]
     values, sort = asked.pop("values", []), asked.pop("sort", None)
     make = tables.pivot if "rows" in asked else tables.comparison

@@ -18,6 +18,7 @@ from distsgd.runner import identity
 from distsgd.runner.config import follows_rule
 from distsgd.runner.configuration.compose import compose_built_in
 from distsgd.runner.configuration.typed import key_of, without_folders
+from distsgd.runner.report.unfinished import NOT_STARTED
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.files import read_json
 from distsgd.runner.runs.finding import of_preset
@@ -26,7 +27,7 @@ from distsgd.runner.runs.run import Run
 from distsgd.runner.schema import ComposedCell, Settings
 from distsgd.runner.studies import catalogue
 from distsgd.runner.studies.deviations import LENGTH, deviations_of, other_data
-from distsgd.runner.studies.missing import NOT_STARTED, MissingRun
+from distsgd.runner.studies.missing import MissingRun
 
 Values = dict[str, Any]  # by dotted key; a key that has its default is absent, or has the value `...`
 NOT_COMPARED = {"nodes", "seed", "backend", "code", "corrections"}  # the last three may depend on the method
@@ -206,7 +207,9 @@ class ClusterRuns:
             first, *_ = by_seed.values()
             made = [run for run in first.comparable(runs) if run.settings == first.with_changes(changes)]
             unfinished = [run for run in made if self.runs[run].summary is None]
-            missing += [MissingRun(run.config, first.words, self.runs[run].status) for run in unfinished]
+            missing += [
+                MissingRun(run.config, first.words, self.runs[run].status, self.runs[run]) for run in unfinished
+            ]
             absent = [each for seed, each in by_seed.items() if all(run.config.seed != seed for run in made)]
             needed = max(0, len(by_seed) - len(made))
             missing += [MissingRun(each.config, each.words, NOT_STARTED) for each in absent[:needed]]

@@ -8,15 +8,16 @@ from distsgd.runner import identity
 from distsgd.runner.config import known_lr
 from distsgd.runner.configuration.compose import compose_all
 from distsgd.runner.errors import ConfigError
+from distsgd.runner.report.unfinished import NOT_STARTED, of_searches, stand_in
 from distsgd.runner.runs import configured
-from distsgd.runner.runs.finding import finished, read_run
+from distsgd.runner.runs.finding import finished, of_preset, read_run
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.run import Run
 from distsgd.runner.schema import Cell, Composed, Config, Settings
 from distsgd.runner.studies import catalogue
 from distsgd.runner.studies.deviations import deviations_of, mixed_machines, other_data
 from distsgd.runner.studies.file_format import ON_A_CLUSTER
-from distsgd.runner.studies.missing import NOT_STARTED, MissingRun
+from distsgd.runner.studies.missing import MissingRun
 
 MACHINE_KEYS = {"launcher", "device", "backend", "threads_per_worker"}
 FILLED_IN = {"gpus_per_node", "batch_size", "optimizer.lr", *identity.PROVENANCE} - {"corrections"}
@@ -29,14 +30,17 @@ def cells_of(study: catalogue.Study, scale: str) -> list[Composed]:
     return [*{identity.identity(config): config for config in composed}.values()]
 
 
-def found(cells: Sequence[Composed], preset: str, places: Sequence[Path]) -> tuple[list[Run], list[str]]:
+def found(
+    cells: Sequence[Composed], preset: str, places: Sequence[Path], *, unfinished: bool = False
+) -> tuple[list[Run], list[str]]:
     """Search `places` in order for finished runs with the configurations `cells`. Also return what was unreadable.
 
     Runs are found by identity. A run from another machine has another identity, so it is matched by its settings.
+    With `unfinished`, runs that have only been started count too.
     """
     from distsgd.runner.configuration.resolve import Resolver
 
-    runs, problems = finished(preset, places)
+    runs, problems = (of_preset if unfinished else finished)(preset, places)
     resolve = Resolver()
     here, elsewhere = set(), []
     for config in cells:
@@ -44,9 +48,8 @@ def found(cells: Sequence[Composed], preset: str, places: Sequence[Path]) -> tup
             name = identity.identity(resolve(config))
         except ConfigError:
             name = ""
-        if name in runs:
-            here.add(name)
-        else:
+        here.add(name)
+        if name not in runs or runs[name].summary is None:
             elsewhere.append(_portable_settings(config) | {"optimizer.lr": known_lr(config)})
     return [run for name, run in runs.items() if name in here or (elsewhere and _is_one_of(run, elsewhere))], problems
 
@@ -66,23 +69,31 @@ def show(
     results_dir: Path,
     part: str = "",
     size: tuple[float, float] | None = None,
+    untuned: Sequence[Config] = (),
 ) -> str:
-    """Save the finished runs' figures and table, with `part` in their names. Return the table and the paths."""
+    """Save the runs' figures and table, with `part` in their names. Return the table and the paths.
+
+    `untuned` are the runs that were not made, because their searches have chosen no rate.
+    """
     from distsgd.runner.report import formats
     from distsgd.runner.report.cautions import relapses
-    from distsgd.runner.report.relaysgd import beside_published
+    from distsgd.runner.report.relaysgd import beside_published, is_one_setting
     from distsgd.runner.studies.figure_files import file_suffix, save_figure, save_table
     from distsgd.runner.studies.presentation import figures_of, table_of
 
-    runs = [read_run(Run(folder, "", "unknown")) for folder in dict.fromkeys(map(run_folder, cells))]
-    if all(run.summary is None for run in runs):
+    configs = {run_folder(config): config for config in cells}
+    made = [read_run(Run(folder, "", "unknown")) for folder in configs]
+    if all(run.summary is None for run in made):
         return ""
+    groups = {run_folder(config).parent.relative_to(results_dir / "runs").as_posix() for config in untuned}
+    trials = [run for group in groups for run in of_preset(group, [results_dir])[0].values()]
+    runs = [*(stand_in(run, configs[run.folder]) for run in made), *of_searches(untuned, trials)]
     notes = deviation_notes([*deviations_of(study, cells), *other_data(runs)], runs) if scale in ON_A_CLUSTER else []
     drawn, problems = figures_of(study, scale, runs, notes)
-    problems += [f"skipped {run.problem}; rerun=true runs it again" for run in runs if run.problem]
+    problems += [f"skipped {run.problem}; rerun=true runs it again" for run in made if run.problem]
     if relapsed := relapses(runs):
         problems.append(f"warning: {relapsed}")
-    if study.beside:
+    if study.beside and is_one_setting(runs):
         table, figure = beside_published(runs)
         drawn.append((f"{study.stem}-steps", figure))
     else:

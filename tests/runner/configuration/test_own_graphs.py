@@ -19,7 +19,7 @@ from distsgd.runner.data.files import notes
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.identity import UNKNOWN, chosen, content, identity
 from distsgd.runner.launchers.planned_runs import open_folder
-from distsgd.runner.report.derived import with_provenance
+from distsgd.runner.report.provenance import with_provenance
 from distsgd.runner.runs.folder import RunFolder, run_folder
 
 SMALL = ("launcher=simulated", "nodes=4", "gpus_per_node=1", "epochs=1")

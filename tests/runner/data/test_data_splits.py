@@ -23,7 +23,7 @@ from distsgd.runner.data.sampling import OwnShards
 from distsgd.runner.data.splits import WorkerShards, checked_shards, dirichlet
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.identity import identity
-from distsgd.runner.report.derived import with_provenance
+from distsgd.runner.report.provenance import with_provenance
 from distsgd.runner.tuning.search import searches_of
 
 LABELS = np.arange(2000) % 10
@@ -177,9 +177,3 @@ def test_a_note_names_the_default_file_of_a_method(tmp_path, monkeypatch, capsys
     Path("table.json").write_text("[]")
     planned(f"algorithm={__name__}:Reads topology=ring")
     assert "type algorithm.path=table.json" in capsys.readouterr().out
-
-
-@pytest.mark.parametrize("setting", ["", "algorithm.worker=node"])
-def test_a_sweep_warns_of_different_numbers_of_shards(setting, capsys):
-    planned(f"algorithm=dpsgd,local_sgd sampling=dirichlet gpus_per_node=4 {setting}")
-    assert ("2 for dpsgd and 8 for local_sgd; add algorithm.worker=node" in capsys.readouterr().out) == (not setting)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import csv
 import json
 import math
 import re
@@ -14,7 +15,8 @@ from typer.testing import CliRunner
 
 from distsgd.runner.experiments import app
 from distsgd.runner.report.curves import mean_height, time_to, top1_curve
-from distsgd.runner.report.derived import name_alike, share_settings, with_provenance, with_scaling
+from distsgd.runner.report.derived import share_settings, with_scaling
+from distsgd.runner.report.provenance import with_provenance
 from distsgd.runner.runs.order import natural_order
 from distsgd.runner.runs.run import Run
 
@@ -26,19 +28,6 @@ def test_only_what_differs_stays_in_settings() -> None:
     assert {row["shared_settings"] for row in shared} == {"a=1, b=[1,2]"}
     assert share_settings([]) == []
     assert share_settings([{"settings": None}]) == [{"settings": "", "shared_settings": ""}]
-
-
-def test_variants_of_a_method_name_the_same_settings() -> None:
-    names = [("hier_avg", "S=4"), ("hier_avg", "K2=32, S=4"), ("sgp", ""), ("sgp", "overlap=1"), ("theirs", "a=[1,2]")]
-    rows = [{"algorithm": algorithm, "variant": variant, "method": algorithm} for algorithm, variant in names]
-    rows.append({"algorithm": "theirs", "variant": "b=1", "method": "theirs"})
-    assert [row["method"] for row in name_alike(rows)] == [
-        *("hier_avg (K2=8, S=4)", "hier_avg (K2=32, S=4)", "sgp", "sgp (overlap=1)"),
-        *("theirs (a=[1,2])", "theirs (b=1)"),  # the defaults of a user's method are unknown
-    ]
-    rows = [{"algorithm": "hier_avg", "variant": variant, "method": ""} for variant in ("K2=32", "S=4")]
-    assert [row["method"] for row in name_alike(rows)] == ["hier_avg (K2=32)", "hier_avg (K2=8, S=4)"]  # S is null
-    assert name_alike([{"algorithm": None}]) == [{"algorithm": None}]
 
 
 def test_numbers_inside_of_names_count() -> None:
@@ -118,7 +107,8 @@ def test_bytes_to_a_target_are_those_of_that_evaluation(tmp_path: Path) -> None:
     command = ["table", "--results-dir", str(tmp_path), "--format", "csv", "--values", "bytes_to_target", "--target"]
 
     def sent(target: str) -> str:
-        return CliRunner().invoke(app, [*command, target]).stdout.splitlines()[1].split(",")[-3]
+        [row] = csv.DictReader(CliRunner().invoke(app, [*command, target]).stdout.splitlines())
+        return row["bytes_to_target_mean"]
 
     assert sent("0.6") == "600.0"  # older runs stored only the total, which is spread over the epochs
     rows = [json.loads(line) for line in (place / "evaluations.jsonl").read_text().splitlines()]

@@ -71,7 +71,7 @@ def test_a_grid_names_the_model_by_row_or_in_the_heading() -> None:
 def test_accuracies_of_different_models_are_never_averaged() -> None:
     frame = frames.summaries([finished(**CENTRE), finished(top1_mean_model=0.8)])
     assert cells(tables.comparison(frame, by=["nodes"]), "evaluated_model", "top1") == [["centre", 0.9], ["mean", 0.8]]
-    assert "evaluated_model" not in frames.evaluated_apart(frame, ["nodes"], ["epoch_time_s"])
+    assert "evaluated_model" not in [column.key for column in tables.comparison(frame, None, ["epoch_time_s"]).columns]
 
 
 def test_older_summaries_and_runs_for_the_time_only_have_no_centre() -> None:

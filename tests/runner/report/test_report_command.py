@@ -57,18 +57,17 @@ def test_list_says_what_tells_runs_apart(tmp_path: Path) -> None:
     listed = experiments("list", "--format", "json", "--results-dir", tmp_path)
     rows = {row["identity"]: row["settings"] for row in json.loads(listed.stdout)["rows"]}
     assert rows == {"aa": "model.hidden=[16]", "bb": "failures.plan=[{worker:3,dies_at_s:5}]", "cc": None}
-    same = experiments("list", "--where", "identity=aa", "--format", "json", "--results-dir", tmp_path)
-    assert "settings" not in json.loads(same.stdout)["rows"][0]
+    assert "settings" not in experiments("list", "--where", "identity=aa", "--results-dir", tmp_path).stdout
 
 
 def test_table(results: Path) -> None:
     result = experiments("table", "--results-dir", results)
     assert result.exit_code == 0
     assert "95.50 ± 0.71" in result.stdout
-    assert "Left out: 1 corrupt, 1 failed." in result.stdout
+    assert "Left out: 1 damaged (sgp), 1 failed (sgp)." in result.stdout
     raw = experiments("table", "--format", "csv", "--where", "seed=0", "--by", "algorithm", "--results-dir", results)
     assert [row["algorithm"] for row in csv.DictReader(io.StringIO(raw.stdout))] == ["allreduce", "sgp"]
-    assert "Left out" in raw.stderr
+    assert "Left out" in experiments("table", "--format", "csv", "--results-dir", results).stderr
 
 
 def test_what_is_skipped_is_named_also_where_nothing_else_is_left(results: Path) -> None:

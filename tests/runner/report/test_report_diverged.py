@@ -56,7 +56,7 @@ def test_a_mean_with_one_of_them_is_none(runs):
 
 def test_nor_is_its_loss_left_out_of_one(runs):
     [row] = tables.comparison(frames.summaries(runs), values=["loss"]).texts()
-    assert row[-1] == "diverged"
+    assert row[-2:] == ["diverged", "1 of 3 diverged"]
 
 
 def test_where_all_have_diverged_the_accuracy_still_says_so(runs):

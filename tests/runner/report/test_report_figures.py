@@ -57,7 +57,7 @@ def test_learning_curves_are_means_over_seeds(results: Path) -> None:
     assert [axis.get_xlabel() for axis in figure.axes] == ["epoch", "training time (s), wall clock"]
     assert figure.axes[0].get_ylabel() == "top-1 (%)"
     by_epoch, by_time = drawn(figure, 0), drawn(figure, 1)
-    assert list(by_epoch) == [f"{a}, {n} nodes" for a in ("allreduce", "dpsgd (overlapped)", "sgp") for n in (4, 8)]
+    assert list(by_epoch) == [f"{a}, {n} nodes" for a in ("allreduce", "dpsgd", "sgp") for n in (4, 8)]
     seeds = [evaluations(results, f"sgp-8-{seed}", "top1_mean_model") for seed in (0, 1)]
     times = [evaluations(results, f"sgp-8-{seed}", "time_s") for seed in (0, 1)]
     np.testing.assert_array_equal(by_epoch["sgp, 8 nodes"][0], [1, 2, 3])
@@ -84,7 +84,7 @@ def test_time_per_iteration_against_nodes(results: Path) -> None:
     (axis,) = figure.axes
     assert axis.get_xscale() == "log"
     assert [label.get_text() for label in axis.get_xticklabels()] == ["4", "8"]
-    nodes, milliseconds = drawn(figure, 0)["dpsgd (overlapped)"]
+    nodes, milliseconds = drawn(figure, 0)["dpsgd"]
     times = [
         [
             json.loads(next(results.glob(f"runs/*/dpsgd-{n}-{s}/summary.json")).read_text())["iteration_time_s"]
@@ -98,7 +98,7 @@ def test_time_per_iteration_against_nodes(results: Path) -> None:
 def test_the_time_of_an_epoch_is_split_into_stacked_bars(results: Path) -> None:
     figure, name, _ = figures.draw(find_runs(results), x="nodes", y="time_split", by=None)
     assert name == "time_split-nodes"
-    assert [axis.get_title() for axis in figure.axes] == ["allreduce", "dpsgd (overlapped)", "sgp"]
+    assert [axis.get_title() for axis in figure.axes] == ["allreduce", "dpsgd", "sgp"]
     axis = figure.axes[2]
     assert [label.get_text() for label in axis.get_xticklabels()] == ["4", "8"]
     seconds = [
@@ -135,8 +135,8 @@ def test_each_clock_has_its_own_time_axis(results: Path) -> None:
         "training time (h), virtual clock",
         "training time (s), wall clock",
     ]
-    assert list(drawn(figure, 1)) == ["sgp, virtual clock"]
-    np.testing.assert_allclose(drawn(figure, 1)["sgp, virtual clock"][0], np.array([1, 2, 3]) * 4000 / 3600)
+    assert list(drawn(figure, 1)) == ["sgp, 4 nodes, virtual clock"]
+    np.testing.assert_allclose(drawn(figure, 1)["sgp, 4 nodes, virtual clock"][0], np.array([1, 2, 3]) * 4000 / 3600)
     assert len(figures.draw(find_runs(results), x="nodes", y=None, by=None)[0].axes) == 2
 
 
@@ -184,7 +184,7 @@ def test_a_file_that_was_cut_at_a_lines_end_is_named_and_left_out(results: Path)
     assert {curve.key: (curve.runs, curve.epoch.tolist()) for curve in curves}["sgp", 4] == (1, [1, 2, 3])
     (run,) = (run for run in find_runs(results) if run.identity == "sgp-4-1")
     assert top1_curve(run) == ([], problems[0])  # claims use this
-    frame, unread = frames.with_spent_to(frames.summaries([run]), [run], 0.1)  # tables use this
+    frame, unread = frames.with_spent_to(frames.summaries([run]), 0.1)  # tables use this
     assert (frame["time_to_target_s"].tolist(), unread) == ([None], problems)
 
 
@@ -313,7 +313,7 @@ def test_ends_say_what_has_none(results: Path) -> None:
         if run.values["algorithm"] == "sgp" and run.values["seed"] == 1:
             run.values["top1"] = None
     figure, _, _ = figures.draw(runs, x="bytes_sent", y=None, by=["method"], ends=True)
-    assert "sgp (2 of 4 without a score)" in drawn(figure, 0)
+    assert "sgp, 4 nodes (1 of 2 without a score)" in drawn(figure, 0)
 
 
 def test_of_many_methods_those_on_the_best_line_are_named(tmp_path: Path) -> None:

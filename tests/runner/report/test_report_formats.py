@@ -30,8 +30,8 @@ def small() -> Table:
 
 
 TITLE = (
-    "digits, mlp, 4 nodes, 1 process per node, batch 32 per process, global batch 128, 10 epochs, "
-    "batch norm statistics: own, local launcher, wall clock"
+    "digits, mlp, topology one_peer_exponential, 4 nodes, 1 process per node, batch 32 per process, global batch 128, "
+    "10 epochs, batch norm statistics: own, local launcher, wall clock"
 )
 
 
@@ -57,7 +57,7 @@ def test_latex(small: Table) -> None:
         == r"""\begin{table}
   \centering
   \caption{"""
-        + TITLE
+        + TITLE.replace("_", r"\_")
         + r"""}
   \begin{tabular}{lrrrrr}
     \toprule
@@ -76,11 +76,13 @@ def test_latex(small: Table) -> None:
 
 def test_csv(small: Table) -> None:
     top1_std, time_std = np.std([0.97, 0.98], ddof=1), np.std([1.25, 1.5], ddof=1)
+    basic = "one_peer_exponential,digits,mlp,,,,4,1,32,10,,wall,,,"
     assert csv_text(small).splitlines() == [
         "method,workers,runs,top1_mean_model_mean,top1_mean_model_std,top1_mean_model_n,"
-        "epoch_time_s_mean,epoch_time_s_std,epoch_time_s_n,bytes_sent_mean,bytes_sent_std,bytes_sent_n",
-        "allreduce,4,1,0.96,,1,12.5,,1,15000000.0,,1",
-        f"sgp (overlap=1),4,2,0.975,{top1_std},2,1.375,{time_std},2,15000000.0,0.0,2",
+        "epoch_time_s_mean,epoch_time_s_std,epoch_time_s_n,bytes_sent_mean,bytes_sent_std,bytes_sent_n,topology,dataset,"
+        "model,sampling,optimizer,schedule,nodes,gpus_per_node,batch_size,epochs,lr,clock,settings,provenance,reason",
+        f"allreduce,4,1,0.96,,1,12.5,,1,15000000.0,,1,{basic}",
+        f"sgp (overlap=1),4,2,0.975,{top1_std},2,1.375,{time_std},2,15000000.0,0.0,2,{basic}",
     ]
 
 

@@ -8,6 +8,7 @@ from fake_runs import write_run
 
 from distsgd.runner.report import tables
 from distsgd.runner.report.formats import Cell, Column, Table, terminal
+from distsgd.runner.report.unfinished import left_out
 from distsgd.runner.runs.finding import find_runs
 
 
@@ -40,7 +41,7 @@ def test_the_list_shows_why_a_run_failed(tmp_path: Path) -> None:
         ["failed", "bb", "RuntimeError: worker 3 died"],
     ]
     assert table.notes == ["Times on the wall clock."]
-    assert tables.left_out(find_runs(tmp_path)) == "Left out: 1 failed."
+    assert left_out(find_runs(tmp_path)) == "Left out: 1 failed (sgp)."
 
 
 def test_a_list_shows_settings_that_differ_and_not_what_all_share(tmp_path: Path) -> None:

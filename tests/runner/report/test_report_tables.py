@@ -86,12 +86,13 @@ def test_rows_come_in_the_order_asked_for() -> None:
         table.sorted_by("loss")
 
 
-def test_a_mean_over_different_settings_gets_a_caution() -> None:
-    mixed = frames.summaries([finished(nodes=4), finished(nodes=8)])
-    assert "differ in nodes" in " ".join(tables.comparison(mixed, ["method"]).notes)
-    twice = frames.summaries([finished(identity="a"), finished(identity="b")])
-    assert "a seed twice" in " ".join(tables.comparison(twice).notes)
-    assert "Caution" not in " ".join(tables.comparison(frames.summaries([finished(), finished(seed=1)])).notes)
+def test_a_mean_has_neither_two_settings_nor_one_seed_twice() -> None:
+    def rows(*runs: Any) -> list[list[str]]:
+        return [row[:-1] for row in tables.comparison(frames.summaries(runs), ["method"], ["top1"]).texts()]
+
+    assert rows(finished(nodes=4), finished(nodes=8)) == [["sgp", "4", "1"], ["sgp", "8", "1"]]
+    assert rows(finished(identity="a"), finished(identity="b")) == [["sgp", "run a", "1"], ["sgp", "run b", "1"]]
+    assert rows(finished(), finished(seed=1)) == [["sgp", "2"]]
 
 
 def test_unknown_names_are_refused_with_the_nearest() -> None:

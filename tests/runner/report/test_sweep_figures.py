@@ -101,10 +101,11 @@ def test_a_dotted_setting_is_an_axis_or_panels_although_each_value_has_its_own_r
     by = ["method"] if "alpha" in key else None
     [axis] = draw(tmp_path, x=key, y="loss", by=by).axes
     assert axis.get_xscale() == scale
-    assert lines(axis)["sgp"].get_xydata().tolist() == [[value, n] for n, value in enumerate(values, 1)]
-    assert lines(axis)["allreduce"].get_xydata().tolist() == [[value, 0.2] for value in values]
+    names = ["allreduce, sampling global_batches", "sgp, sampling label_skew"] if by else ["allreduce", "sgp"]
+    assert lines(axis)[names[1]].get_xydata().tolist() == [[value, n] for n, value in enumerate(values, 1)]
+    assert lines(axis)[names[0]].get_xydata().tolist() == [[value, 0.2] for value in values]
     figure = draw(tmp_path, panels=[key], by=by)
-    assert [[*lines(axis)] for axis in figure.axes] == [["allreduce", "sgp"]] * len(values)
+    assert [[*lines(axis)] for axis in figure.axes] == [names] * len(values)
 
 
 def test_a_run_without_the_setting_never_joins_the_mean_of_those_with_it(tmp_path):
@@ -190,14 +191,15 @@ def test_the_figures_of_a_study_share_colours_and_names(tmp_path):
     drawn, problems = figures_of(study, "virtual", find_runs(tmp_path))
     assert ([name for name, _ in drawn], problems) == (["mine-one-top1-by-sampling.alpha", "mine-one-skew"], [])
     name = r"D$^2$ for \$5"
-    assert [legend(figure) for _, figure in drawn] == [["DiLoCo", name], [name]]
+    assert [legend(figure) for _, figure in drawn] == [["diloco (outer_momentum=0.5)", name], [name]]
     assert [axis.get_title() for axis in drawn[0][1].axes] == ["Skewed", "sampling.alpha 1"]
     assert len({lines(figure.axes[0])[name].get_color() for _, figure in drawn}) == 1
 
 
 def test_a_study_draws_each_figure_once_and_overwrites_none(graphs):
     same = [{"x": "epoch", "where": [f"workers=4,{count}"]} for count in (8, 16)]
-    others = [{"x": "time", "by": by} for by in (["method"], ["algorithm"], ["topology"])]
+    others = [{"x": "time", "by": by} for by in (["method"], ["algorithm"])] + [{"x": "time", "y": "top1"}]
+    others.append({"x": "time", "y": "loss", "name": "top1-time"})
     drawn, _ = figures_of(study_with(*same, *others), "virtual", find_runs(graphs))
     assert [name for name, _ in drawn] == [
         "mine-one-workers=4,8-top1-epoch",

@@ -87,7 +87,7 @@ def test_latex_keeps_the_cautions_but_not_the_advice(graphs):
     terminal, paper = (typed(graphs, "table", *GRID, "--format", form) for form in ("terminal", "latex"))
     for advice in ("where", "set optimizer"):
         assert (advice in terminal, advice in paper) == (True, False)
-    assert all(fact in paper for fact in ("Caution: the cells differ", "Diverged: 1 of 6 runs", "different optimizers"))
+    assert all(fact in paper for fact in ("Diverged: 1 of 6 runs", "different optimizers"))
 
 
 @pytest.mark.slow
@@ -153,7 +153,7 @@ def test_a_setting_that_only_the_configuration_has_separates_runs(tmp_path):
         write(tmp_path, model="mine", seed=seed, unnamed={"model.width": width})
     rows = exported(tmp_path, "table", "--format", "csv")
     assert [(row["settings"], row["runs"]) for row in rows] == [("model.width=8", "1"), ("model.width=16", "1")]
-    assert "Caution" in typed(tmp_path, "table", "--by", "method")
+    assert len(exported(tmp_path, "table", "--by", "method", "--format", "csv")) == 2
 
 
 def test_runs_that_stop_early_have_steps_to_a_target_and_a_miss_is_counted(tmp_path):
@@ -175,22 +175,15 @@ def test_older_runs_are_said_to_lack_new_values(tmp_path):
     assert all(words in text for words in ("0.100", "91.67", "1 of 2 runs have no train_loss", "rerun=true"))
 
 
-def test_a_grid_names_the_setting_that_its_means_mix(graphs):
+def test_a_grid_gives_another_setting_its_own_row(graphs):
     write(graphs, "d2", typed={"sampling.alpha": 0.1}, lr=0.1, **TUNED)
-    assert "differ in sampling.alpha" in " ".join(typed(graphs, "table", *GRID).split())
+    rows = [row[:2] for row in latex(graphs, *GRID) if row[0] == "d2"]
+    assert rows == [["d2", ""], ["d2", "sampling.alpha=0.1"]]
 
 
 def test_a_given_rate_stands_beside_the_tuned_ones(graphs):
     write(graphs, "dpsgd", lr=0.03)
     assert "0.03 (fixed)" in typed(graphs, "table", *GRID, "--format", "markdown")
-
-
-def test_a_paper_is_told_of_different_numbers_of_shards(tmp_path):
-    for algorithm, workers in {"dpsgd": 2, "local_sgd": 8}.items():
-        write(tmp_path, algorithm, sampling="dirichlet", nodes=2, gpus_per_node=4, workers=workers)
-    text = typed(tmp_path, "table", *GRID, "--format", "latex")
-    assert "Caution: sampling=dirichlet splits the data among different numbers of workers, 2 for dpsgd and 8" in text
-    assert "algorithm.worker" not in text
 
 
 @pytest.mark.parametrize(

@@ -11,12 +11,12 @@ from distsgd.runner.report import published
 from distsgd.runner.report.figures import rendered
 from distsgd.runner.report.finishing import Finish, finish, for_a_paper, whole_caption
 from distsgd.runner.report.labels import Labels
-from distsgd.runner.report.short_names import shortened
 from distsgd.runner.studies import catalogue
 from distsgd.runner.studies.figure_files import save_figure
 from distsgd.runner.studies.presentation import figures_of, table_of
 
 COLUMN = (3.3, 2.4)
+DPSGD = "dpsgd (order=adapt_then_combine, in_turns=true)"
 METHODS = {
     "allreduce": {},
     "dpsgd": {"variant": "order=adapt_then_combine, in_turns=true"},
@@ -73,12 +73,12 @@ def test_real_runs_on_few_nodes_stand_beside_all_published_values(scale):
     assert figure.axes[0].get_xticks().tolist() == [1, 2, 4, 8, 16, 32]
 
 
-def test_the_caption_has_what_the_short_legend_leaves_out():
+def test_the_caption_has_what_the_legend_leaves_out():
     figure = drawn()
     caption = whole_caption(figure)
-    assert legend(figure) == ["AllReduce", "D-PSGD", "SGP", "published (Assran et al. 2018)", "published (SlowMo 2019)"]
+    assert legend(figure) == ["allreduce", DPSGD, "sgp", "published (Assran et al. 2018)", "published (SlowMo 2019)"]
     assert caption.count("for ResNet-50 on ImageNet with 8 GPUs per node over 10GbE") == 2
-    for words in ("digits", "4 processes per node", "in_turns=true", "topology.both_ways=true", "Figure 1b"):
+    for words in ("digits", "4 processes per node", "topology.both_ways=true", "Figure 1b"):
         assert words in caption
     assert "calibrated" not in caption
 
@@ -101,25 +101,10 @@ def test_lines_differ_as_single_points_and_as_long_curves():
     assert len({str(labels.look(key, points=90)) for key in keys}) == len(keys)
 
 
-def test_different_lines_keep_different_names():
-    labels = ["mine", "mine (a=1, b=2)", "mine (a=1, b=3)", "mine (a=2, b=3)", "dpsgd (overlapped)", "dpsgd (a=[1, 2])"]
-    for count in range(1, len(labels) + 1):
-        for chosen in combinations(labels, count):
-            assert len({*shortened(chosen)[0].values()}) == count
-    assert shortened(["sgp (1 of 3 diverged)"]) == ({"sgp (1 of 3 diverged)": "SGP (1 of 3 diverged)"}, "")
-
-
-def test_a_warm_up_and_long_settings_move_to_the_caption():
-    assert shortened(["allreduce_then_sgp"]) == ({"allreduce_then_sgp": "SGP"}, "SGP is allreduce_then_sgp.")
-    assert [*shortened(["sgp", "allreduce_then_sgp"])[0].values()] == ["SGP", "allreduce_then_sgp"]
-    long = f"sgp, failures.plan={[*range(20)]}"
-    assert shortened(["sgp", long]) == ({"sgp": "SGP 1", long: "SGP 2"}, f"SGP 1 is sgp. SGP 2 is {long}.")
-
-
-def test_a_line_is_renamed_by_its_short_or_its_long_name():
+def test_a_line_of_a_study_can_be_renamed():
     figure = drawn("epoch_time")
-    finish(figure, Finish(lines=["sgp=Ours", "D-PSGD=Theirs"]))
-    assert legend(figure) == ["Ours", "Theirs", "AllReduce"]
+    finish(figure, Finish(lines=["sgp=Ours", f"{DPSGD}=Theirs"]))
+    assert legend(figure) == ["Ours", "Theirs", "allreduce"]
 
 
 def test_epoch_time_is_drawn_against_nodes_and_no_paper_has_published_it():
@@ -154,4 +139,4 @@ def test_a_figure_that_does_not_fit_keeps_its_width_and_says_its_height(tmp_path
 
 def test_the_table_of_real_runs_has_no_columns_of_the_simulator():
     study = replace(catalogue.load("sgp/scaling"), table={"by": ["method", "cluster", "cost"], "values": ["top1"]})
-    assert [column.key for column in table_of(study, real_runs()).columns] == ["method", "runs", "top1"]
+    assert [column.key for column in table_of(study, real_runs()).columns] == ["method", "nodes", "runs", "top1"]

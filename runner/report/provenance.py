@@ -1,0 +1,101 @@
+"""Mark the runs of a report that were made with different versions of the same code, data, graph or split."""
+
+import contextlib
+from collections.abc import Iterable
+
+from distsgd.core.conf import names
+from distsgd.core.conf.build import targets
+from distsgd.runner.corrections import OF_DATA
+from distsgd.runner.identity import GROUPS, PROVENANCE
+from distsgd.runner.runs import configured
+from distsgd.runner.runs.files import Row
+from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runs.order import Key, grouped
+
+SETUP = (
+    *("algorithm", "variant", "settings", "topology", "dataset", "model", "problem"),
+    *("optimizer", "schedule", "sampling", "cluster", "cost", "failures"),
+)
+_FINGERPRINTS = [key for key in PROVENANCE if key != "corrections"]
+
+
+def with_provenance(rows: Iterable[Row]) -> list[Row]:
+    """Add a `provenance` label to the runs that use something of which the report has several versions.
+
+    >>> alike = [{"algorithm": "mine", "code": "3fa9c1"}, {"algorithm": "mine", "code": "77b2aa"}]
+    >>> [row["provenance"] for row in with_provenance([*alike, {"algorithm": "sgp"}])]
+    ['code 3fa9c1', 'code 77b2aa', '']
+    >>> alike = [{"data": "photos", "data_fingerprint": "b1c2d3"}, {"data": "photos", "data_fingerprint": "e4f5a6"}]
+    >>> [row["provenance"] for row in with_provenance(alike)]
+    ['data photos b1c2d3', 'data photos e4f5a6']
+    """
+    rows = [dict(row) for row in rows]
+    if not any(row.get(key) for row in rows for key in PROVENANCE):
+        return rows
+    marked = {key: _with_other_versions(rows, key) for key in _FINGERPRINTS}
+    for group in grouped(rows, SETUP).values():
+        for same_data in grouped(group, ["data"]).values():
+            expected = (_corrections(group) - OF_DATA.keys()) | _corrections(same_data)
+            for row in same_data:
+                parts = [_version(row, key) for key in _FINGERPRINTS if id(row) in marked[key]]
+                row["provenance"] = ", ".join([*_lacking(expected - _corrections([row])), *parts])
+    return rows
+
+
+def _with_other_versions(rows: list[Row], key: str) -> set[int]:
+    """Return the ids of the rows that must show this fingerprint."""
+    users: dict[Key, list[Row]] = {}
+    for row in rows if len({row.get(key) for row in rows}) > 1 else ():
+        for name in _named(row, key):
+            users.setdefault(name, []).append(row)
+    mixed = [row for own in users.values() if len({each.get(key) for each in own}) > 1 for row in own]
+    if key == "data_fingerprint" and len({row.get("data") for row in rows} - {None}) > 1:
+        mixed += [row for row in rows if row.get("data")]  # nothing else names the data
+    return {*map(id, mixed)}
+
+
+def _named(row: Row, key: str) -> list[Key]:
+    """Return names for what a fingerprint covers. Runs with a name in common should have the same fingerprint."""
+
+    def part(group: str, *more: str) -> Key:
+        settings = [each for each in (row.get("settings") or "").split(", ") if each.startswith(f"{group}.")]
+        return *map(row.get, (group, *more)), *sorted(settings)
+
+    if key == "data_fingerprint":
+        return [part("dataset")]
+    if key == "graph_fingerprint":
+        return [part("topology", "workers")]
+    if key == "split_fingerprint":
+        return [part("sampling", "seed", "workers", "data_fingerprint")]
+    if key == "code":
+        modules = _users_modules(row)
+        return [tuple(map(row.get, SETUP)), modules or (row.get("algorithm"),)]
+    return [()]
+
+
+def _users_modules(row: Row) -> Key:
+    """Return the modules outside distsgd that a run's configuration names."""
+    found: set[str] = set()
+    with contextlib.suppress(ValueError, KeyError):
+        config = configured.read_only(RunFolder(row["run"].folder).config_file)
+        found = {target.rpartition(".")[0] for target in targets([config.get(group) for group in GROUPS])}
+    return tuple(sorted(name for name in found if name.partition(".")[0] not in (names.PACKAGE, "torch", *names.ROOMS)))
+
+
+def _version(row: Row, key: str) -> str:
+    if key == "data_fingerprint":
+        return f"data {row.get('data') or 'unknown'} {row.get(key) or ''}".rstrip()
+    if key == "code" and not row.get(key) and "run" in row and not _users_modules(row):
+        return "built-in code"
+    lacking = "unknown" if key == "code" or key.endswith("_fingerprint") else "the defaults"
+    return f"{key.removesuffix('_fingerprint').replace('_', ' ')} {row.get(key) or lacking}"
+
+
+def _corrections(rows: list[Row]) -> set[str]:
+    return {name for row in rows for name in str(row.get("corrections") or "").split(", ") if name}
+
+
+def _lacking(corrections: set[str]) -> list[str]:
+    parts = ["evaluated on all held-out text"] if "sampled_evaluation" in corrections else []
+    others = sorted(corrections - {"sampled_evaluation"})
+    return [*parts, f"before correction {', '.join(others)}"] if others else parts
