@@ -5,13 +5,13 @@ worker alone has the identity matrix. Every function raises a `ConfigError` for 
 support. L = (n-1).bit_length() is the number of powers of two below n.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import wraps
 from math import isqrt
 from random import Random
 from typing import Concatenate, Literal, ParamSpec
 
-from distsgd.algorithms.topology import Mixing, Topology
+from distsgd.algorithms.topology import Mixing, Topology, check_limits
 from distsgd.errors import ConfigError
 
 Options = ParamSpec("Options")
@@ -26,6 +26,7 @@ def _topology(
     def topology(n: int, /, *args: Options.args, **options: Options.kwargs) -> Topology:
         if n < 1:
             raise _refusal(slots.__name__, n, "at least 1 worker", "use 1 or more")
+        check_limits(n)
         return Topology(slots.__name__, tuple(slots(n, *args, **options)) or (Mixing([1.0], [{}]),))
 
     return topology
@@ -47,8 +48,8 @@ def one_peer_exponential(n: int, both_ways: bool = False) -> Iterator[Mixing]:
     [4, 5, 7]
     """
     signs = (1, -1) if both_ways else (1,)
-    for hop in dict.fromkeys(sign * power % n for power in _powers_of_two(n) for sign in signs):
-        yield _circulant(n, [hop])
+    hops = dict.fromkeys(sign * power % n for power in _powers_of_two(n) for sign in signs)
+    yield from _circulants(n, *([hop] for hop in hops))
 
 
 @_topology
@@ -57,7 +58,7 @@ def static_exponential(n: int) -> Iterator[Mixing]:
 
     For even n, ||W - J/n||_2 = (L-1) / (L+1) (Ying et al., NeurIPS 2021, arXiv:2110.13363).
     """
-    yield _circulant(n, _powers_of_two(n))
+    yield from _circulants(n, _powers_of_two(n))
 
 
 @_topology
@@ -77,15 +78,12 @@ def k_peer_exponential(
     _check_choice("k_peer_exponential", "hops", hops, ("consecutive", "powers"))
     powers = _powers_of_two(n)
     if hops == "powers":
-        base = 1
-        while base < n:
-            yield _circulant(n, [j * base for j in range(1, peers + 1) if j * base % n])
-            base *= peers + 1
+        bases = [base for e in range(len(powers)) if (base := (peers + 1) ** e) < n]
+        yield from _circulants(n, *({j * base % n for j in range(1, min(peers, n) + 1)} - {0} for base in bases))
     elif peers < len(powers):
-        for k in range(len(powers)):
-            yield _circulant(n, [powers[(k + j) % len(powers)] for j in range(peers)])
+        yield from _circulants(n, *((2 * powers)[k : k + peers] for k in range(len(powers))))
     else:
-        yield _circulant(n, powers)
+        yield from _circulants(n, powers)
 
 
 @_topology
@@ -103,7 +101,9 @@ def bipartite_exponential(n: int) -> Iterator[Mixing]:
             "bipartite_exponential", n, "an even number of workers", f"use {n - 1} or {n + 1}, or topology=ring"
         )
     odd = [1 if power == 1 else 1 + power for power in _powers_of_two(n)]
-    for hop in dict.fromkeys(sign * h % n for h in odd for sign in (-1, 1)):  # distinct, in order of appearance
+    hops = dict.fromkeys(sign * h % n for h in odd for sign in (-1, 1))  # distinct, in order of appearance
+    check_limits(n, 2 * n * len(hops))
+    for hop in hops:
         yield Mixing.uniform([(i + hop if i % 2 == 0 else i - hop) % n] for i in range(n))
 
 
@@ -114,13 +114,13 @@ def bipartite_exponential(n: int) -> Iterator[Mixing]:
 def ring(n: int, directed: bool = False) -> Iterator[Mixing]:
     """Ring: i sends to i + 1, and to i - 1 too unless `directed`. Doubly stochastic; undirected: symmetric."""
     if n > 1:
-        yield _circulant(n, [1] if directed else [1, -1])
+        yield from _circulants(n, [1] if directed else [1, -1])
 
 
 @_topology
 def complete(n: int) -> Iterator[Mixing]:
     """Complete graph: P = J/n, so that one step averages exactly."""
-    yield _circulant(n, range(1, n))
+    yield from _circulants(n, range(1, n))
 
 
 @_topology
@@ -224,6 +224,7 @@ def random_regular(n: int, degree: int = 3, seed: int = 0) -> Iterator[Mixing]:
         needs = f"{'an even number' if degree % 2 else 'a number'} of workers above topology.degree={degree}"
         remedy = f"use {more}, or topology.degree={fewer}"
         raise _refusal("random_regular", n, needs, remedy)
+    check_limits(n, n * (degree + 1))
     random = Random(seed)
     # Pairing gets stuck in dense graphs, so those are made as the complement of a sparse one.
     dense = 2 * degree > n - 1
@@ -278,6 +279,7 @@ def random_peer(
     _check_choice("random_peer", "among", among, ("exponential", "any"))
     if n == 1:
         return
+    check_limits(n, 2 * n * steps)
     random = Random(seed)
     hops = _powers_of_two(n) if among == "exponential" else range(1, n)
     for _ in range(steps):
@@ -305,9 +307,11 @@ def _powers_of_two(n: int) -> list[int]:
     return [1 << e for e in range((n - 1).bit_length())]
 
 
-def _circulant(n: int, hops: Iterable[int]) -> Mixing:
-    hops = list(hops)
-    return Mixing.uniform([(i + hop) % n for hop in hops] for i in range(n))
+def _circulants(n: int, *slots: Collection[int]) -> Iterator[Mixing]:
+    """Yield a matrix for each collection of hops."""
+    check_limits(n, n * sum(1 + len(hops) for hops in slots))
+    for hops in slots:
+        yield Mixing.uniform([(i + hop) % n for hop in hops] for i in range(n))
 
 
 def _refusal(name: str, n: int, needs: str, remedy: str) -> ConfigError:

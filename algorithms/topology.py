@@ -23,6 +23,18 @@ if TYPE_CHECKING:
 
 TOLERANCE = 1e-12  # a sum that is this close to 1 counts as exact
 ROUNDING = 1e-6  # weights that were computed in float32 may miss a sum of 1 by this much
+MOST_WORKERS = 2**17
+MOST_EDGES = 5_000_000  # the positive entries of all mixing matrices; the built-in graphs with few peers stay below it
+
+
+def check_limits(workers: int, edges: int = 0) -> None:
+    """Refuse a graph that is too large. Call this before building it: an edge takes 100 to 300 bytes."""
+    if workers > MOST_WORKERS:
+        raise ConfigError("topology", ..., f"has {workers:,} workers, and the limit is {MOST_WORKERS:,}", "use fewer")
+    if edges > MOST_EDGES:
+        counted = "counting each direction, each step of its period, and each worker's edge to itself"
+        problem = f"has at least {edges:,} edges ({counted}), and the limit is {MOST_EDGES:,}"
+        raise ConfigError("topology", ..., problem, "use fewer workers, a sparser graph or a shorter period")
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +58,7 @@ class Mixing:
             raise ValueError(
                 f"a mixing matrix needs as many columns as workers: {n} own, {len(self.outgoing)} outgoing"
             )
+        check_limits(n, self.edges)
         incoming: list[dict[int, float]] = [{} for _ in range(n)]
         outgoing = [{j: float(share) for j, share in sorted(peers.items())} for peers in self.outgoing]
         for i, peers in enumerate(outgoing):
@@ -67,7 +80,7 @@ class Mixing:
         >>> Mixing.uniform([[1], [2], [0]]).outgoing[2]
         {0: 0.5}
         """
-        distinct = [set(ranks) for ranks in peers]
+        distinct = _sets(peers)
         shares = [1 / (len(ranks) + 1) for ranks in distinct]
         return cls(shares, [dict.fromkeys(ranks, share) for ranks, share in zip(distinct, shares, strict=True)])
 
@@ -80,7 +93,7 @@ class Mixing:
         >>> Mixing.metropolis([[1, 2, 3], [], [], []]).own
         (0.25, 0.75, 0.75, 0.75)
         """
-        linked = [set(ranks) for ranks in peers]
+        linked = _sets(peers)
         for i, j in [(i, j) for i, ranks in enumerate(linked) for j in ranks if 0 <= j < len(linked)]:
             linked[j].add(i)
         degrees = {i: len(ranks) for i, ranks in enumerate(linked)}
@@ -94,6 +107,11 @@ class Mixing:
     def size(self) -> int:
         """The number of workers."""
         return len(self.own)
+
+    @property
+    def edges(self) -> int:
+        """The number of positive entries."""
+        return self.size + sum(map(len, self.outgoing))
 
     @property
     def doubly_stochastic(self) -> bool:
@@ -110,6 +128,15 @@ class Mixing:
     def regular(self) -> bool:
         """Whether every worker sends to, and hears from, the same number of peers."""
         return len({len(peers) for peers in (*self.outgoing, *self.incoming)}) == 1
+
+
+def _sets(peers: Iterable[Iterable[int]]) -> list[set[int]]:
+    """Collect each worker's peers, and stop as soon as they are too many."""
+    found, edges = [], 0
+    for ranks in peers:
+        found.append(set(ranks))
+        check_limits(len(found), edges := edges + 1 + len(found[-1]))
+    return found
 
 
 def _kept(i: int, own: float, sent: Mapping[int, float]) -> float:
@@ -145,11 +172,17 @@ class Topology:
         sizes = sorted({slot.size for slot in self.slots})
         if len(sizes) != 1:
             raise ConfigError("topology", self.name, f"needs one slot or more, all of one size; the sizes are {sizes}")
+        check_limits(self.size, self.edges)
 
     @property
     def size(self) -> int:
         """The number of workers."""
         return self.slots[0].size
+
+    @property
+    def edges(self) -> int:
+        """The number of positive entries in all its matrices. A matrix that is used again counts once."""
+        return sum(slot.edges for slot in {id(slot): slot for slot in self.slots}.values())
 
     @property
     def period(self) -> int:
@@ -240,13 +273,15 @@ def parents(topology: Topology, backwards: bool = False) -> dict[int, int]:
     """
     found = {0: 0}
     waiting = [0]
+    size, slots = topology.size, [slot.incoming if backwards else slot.outgoing for slot in topology.slots]
     for i in waiting:
-        for slot in topology.slots:
-            new = [j for j in (slot.incoming if backwards else slot.outgoing)[i] if j not in found]
-            found |= dict.fromkeys(new, i)
-            waiting += new
-            if len(found) == topology.size:
-                return found
+        for peers in slots:
+            for j in peers[i]:
+                if j not in found:
+                    found[j] = i
+                    waiting.append(j)
+        if len(found) == size:
+            break
     return found
 
 

@@ -5,6 +5,7 @@ from typing import Any
 
 from omegaconf import DictConfig, OmegaConf
 
+from distsgd.algorithms.topology import MOST_WORKERS
 from distsgd.core.conf import names
 from distsgd.core.conf.build import renamed, targets
 from distsgd.core.conf.options import conf_dir as conf_dir
@@ -107,6 +108,7 @@ def checked(config: Composed, overrides: Sequence[str] = ()) -> Composed:
     for key, least in AT_LEAST.items():
         if (value := select(config, key)) is not None and (type(value) is not int or value < least):
             raise ConfigError(key, value, f"must be a whole number, {least} or more")
+    check_size(config)
     for key, allowed in CHOICES.items():
         if (value := select(config, key)) not in allowed and has(config, key):
             raise ConfigError(key, value, f"must be one of {', '.join(map(as_typed, allowed))}")
@@ -124,6 +126,15 @@ def checked(config: Composed, overrides: Sequence[str] = ()) -> Composed:
     if applied := corrections.concerning(config):
         config["corrections"] = applied
     return config
+
+
+def check_size(config: Settings) -> None:
+    """Refuse too many workers or servers. A launcher may fill in `gpus_per_node`, and then calls this again."""
+    nodes, gpus, shards = config["nodes"], config["gpus_per_node"] or 1, select(config, "server.shards") or 1
+    key, value = ("nodes", nodes) if nodes >= gpus else ("gpus_per_node", gpus)
+    problem = f"nodes x gpus_per_node is {nodes * gpus:,}, and the limit is {MOST_WORKERS:,}"
+    require(nodes * gpus <= MOST_WORKERS, key, value, problem, "use fewer")
+    require(shards <= MOST_WORKERS, "server.shards", shards, f"must be at most {MOST_WORKERS:,}")
 
 
 def check_target(key: str, target: float, config: Config) -> None:

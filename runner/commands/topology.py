@@ -6,6 +6,7 @@ from typing import Annotated, Any
 
 import typer
 
+from distsgd.algorithms.topology import MOST_WORKERS, describe
 from distsgd.core.conf import names
 from distsgd.core.conf.build import Node
 from distsgd.core.conf.options import options_of, read_option
@@ -38,10 +39,10 @@ def topology(
 
     Examples: experiments topology one_peer_exponential --workers 8, or experiments topology graph.txt
     """
+    require((workers or 0) <= MOST_WORKERS, "--workers", workers, f"must be at most {MOST_WORKERS:,}")
     name = name.removeprefix("topology=")
     folders = own_folders([] if config_dir is None else [f"--config-dir={config_dir}"])
     node = _changed(_node(name, folders), option or [])
-    from distsgd.algorithms.topology import describe
     from distsgd.core.conf.graphs import check_size, make_schedule, topologies_in
     from distsgd.core.graphs.weights import disconnection
 

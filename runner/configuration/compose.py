@@ -77,19 +77,23 @@ def _has_hydra_flags(line: list[str]) -> bool:
     return any(word.startswith("-") and word not in SWEEP for word in without_folders(line)[0])
 
 
-def _compose_quickly(lines: list[list[str]]) -> list[list[ComposedCell]]:
-    """Compose each line as a sweep, whether or not it has -m."""
+def _compose_quickly(lines: list[list[str]], only_count: bool = False) -> list[list[ComposedCell]]:
+    """Compose each line as a sweep, whether or not it has -m. First refuse too many runs."""
     from hydra import initialize_config_dir
     from hydra.core.global_hydra import GlobalHydra
 
     from distsgd.runner.configuration import hydra_errors, sweeps
 
-    composed = []
+    composed, count = [], 0
     with _hydra_set_up(lines[0]) as folders, initialize_config_dir(version_base="1.3", config_dir=str(conf_dir())):
         loader = GlobalHydra.instance().config_loader()
         kept, auto = {} if folders else _COMPOSERS, os.environ["RUN_EXPERIMENT_AUTO"]
         composer = kept[auto] = kept.get(auto) or sweeps.Composer(loader, {}, built_in=not folders)
         for line, _ in map(without_folders, lines):
+            with naming(line, len(lines) > 1), hydra_errors.explained(line, folders):
+                count += composer.count([word for word in line if word not in SWEEP])
+        sweeps.check_count(count)
+        for line, _ in map(without_folders, [] if only_count else lines):
             with naming(line, len(lines) > 1), hydra_errors.explained(line, folders):
                 composed.append([*composer.line([word for word in line if word not in SWEEP])])
     return composed
@@ -103,8 +107,10 @@ def _compose_as_hydra(arguments: list[str]) -> list[ComposedCell]:
     from distsgd.runner.configuration import sweeps
 
     words, _ = without_folders(arguments)
+    without_flags = [word for word in arguments if word not in words or ("=" in word and word[0] != "-")]
+    if SWEEP & {*words}:
+        _compose_quickly([without_flags], only_count=True)
     if {"--cfg", "-c"} & {*words}:  # Hydra does not know that a model may choose the optimizer
-        without_flags = [word for word in arguments if word not in words or ("=" in word and word[0] != "-")]
         config, _ = _compose_quickly([without_flags])[0][0]
         if (optimizer := config.choices["optimizer"]) == models.traits(config.model.get("_target_")).optimizer:
             words.append(f"optimizer={optimizer}")

@@ -10,7 +10,7 @@ from distsgd.core.conf.graphs import graph_for, make_schedule, topologies_in
 from distsgd.core.graphs.naming import file_name, is_file
 from distsgd.core.graphs.weights import Tell, fingerprint
 from distsgd.runner.data.files import note
-from distsgd.runner.errors import ConfigError, RunFailedError
+from distsgd.runner.errors import ConfigError, RunFailedError, require
 from distsgd.runner.identity import UNKNOWN, chosen
 from distsgd.runner.schema import Config
 
@@ -33,12 +33,10 @@ def resolve_graph(config: Config, algorithm: "Algorithm", iterations_per_epoch: 
         node.update(name=file_name(node), path=str(Path(node["path"]).expanduser().absolute()))
     if all(names.short(target).startswith("algorithms.topologies.") for target in targets(node)):
         return
-    found = _fingerprint(config)
-    if is_file(node) or found == _fingerprint(config):
-        config["graph_fingerprint"] = found
-    else:
-        problem = "gives another graph at each call, so its processes may disagree; give it a fixed seed"
-        note(f"warning: topology={chosen(config, 'topology')}: {problem}")
+    config["graph_fingerprint"] = found = _fingerprint(config)
+    is_steady = is_file(node) or found == _fingerprint(config)
+    problem = "gives another graph at each call, but every process must get the same one"
+    require(is_steady, "topology", chosen(config, "topology"), problem, "give it a fixed seed")
 
 
 def check_graph(config: Config) -> None:

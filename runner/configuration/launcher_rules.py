@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 from distsgd.core.resources import cores, memory
 from distsgd.runner.cluster import make
-from distsgd.runner.config import conf_dir, select
+from distsgd.runner.config import check_size, conf_dir, select
 from distsgd.runner.configuration import node_size, slurm_settings
 from distsgd.runner.emulation import limits
 from distsgd.runner.errors import ConfigError, require
@@ -15,17 +15,25 @@ from distsgd.runner.schema import Config
 if TYPE_CHECKING:
     from distsgd.runner.network import Trial
 
+MOST_PROCESSES = 1024  # on one machine
+LEAST_PROCESS_BYTES = 50e6
+
 
 class Rules:
     """A launcher's defaults and checks. This base class has those that all real processes share."""
 
     def resolve_settings(self, config: Config) -> None:
         fill(config, gpus_per_node=1, warmup_iterations=10)
+        check_size(config)
         require(not config.timing_only, "problem", "none", "only simulates time", "add launcher=simulated")
         remedy = "add launcher=simulated, or leave it out"
         require(not config.problem.batched, "problem.batched", True, "is for virtual workers", remedy)
 
     def resolve_device(self, config: Config) -> None:
+        if (count := local_ranks(config)) > (most := min(MOST_PROCESSES, int(memory() // LEAST_PROCESS_BYTES))):
+            key = "gpus_per_node" if config.launcher.rendezvous or config.gpus_per_node > config.nodes else "nodes"
+            problem = f"would start {count:,} processes on this machine, and its limit is {most:,}"
+            raise ConfigError(key, config[key], problem, "use launcher=simulated, or launcher=slurm on a cluster")
         processes = local_ranks(config) - config.servers  # servers run on the CPU
         gpus = _use_this_machine(config, processes)
         _choose_backend(config)
@@ -98,6 +106,7 @@ class _Emulated(Rules):
 class _Simulated(Rules):
     def resolve_settings(self, config: Config) -> None:
         fill(config, gpus_per_node=config.cluster.get("gpus_per_node", 1), warmup_iterations=0)  # no caches to warm
+        check_size(config)
         _require_cluster(config)
         is_built_in = (conf_dir() / "cluster" / f"{config.choices['cluster']}.yaml").is_file()
         if not is_built_in or "cluster.gpus_per_node" in config.typed:

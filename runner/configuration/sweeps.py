@@ -5,27 +5,30 @@ The YAML files are merged once for each combination of options. A cell is a copy
 
 import contextlib
 import itertools
+import math
 import pickle
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
+from fractions import Fraction
 from functools import cache, cached_property, lru_cache
 from typing import Any, cast
 
 from hydra._internal import config_repository, defaults_list
 from hydra.core.override_parser.overrides_parser import OverridesParser
-from hydra.core.override_parser.types import Glob, Override, QuotedString
+from hydra.core.override_parser.types import Glob, Override, QuotedString, RangeSweep
 from hydra.types import RunMode
 from omegaconf import DictConfig, OmegaConf, errors, open_dict
 
 from distsgd import models
 from distsgd.core.graphs.naming import is_path, short_name
 from distsgd.runner import yaml_numbers
-from distsgd.runner.config import checked, has, plain, select
+from distsgd.runner.config import MOST_RUNS, checked, has, plain, select
 from distsgd.runner.configuration import fitting, hydra_errors, own_code, protection
 from distsgd.runner.configuration.option_files import OwnFolders
 from distsgd.runner.configuration.typed import refusal
+from distsgd.runner.errors import require
 from distsgd.runner.schema import Composed, ComposedCell, Node
 
 ESSENTIAL_OPTIMIZERS = ("plain_sgd", "signed_sgd", "inner_muon")
@@ -97,6 +100,11 @@ class Composer:
         has_own_code = any(own_code.OWN_CODE.fullmatch(word) for words in axes.values() for word in words)
         for words in self._combinations(axes):
             yield self._cell(own_code.with_targets(words) if has_own_code else words)
+
+    def count(self, overrides: list[str]) -> int:
+        """Return the number of combinations, without listing them."""
+        last = {each.get_key_element(): each for each in map(_parse, overrides)}
+        return math.prod(_length(replace(each, config_loader=self.loader)) for each in last.values())
 
     def _combinations(self, axes: dict[str, list[str]]) -> Iterable[fitting.Words]:
         """Return the words of each cell. In a sweep over options, some may not apply to all."""
@@ -199,6 +207,23 @@ class Composer:
         return [*options, f"optimizer={self._model_optimizer}"]
 
 
+def _length(override: Override) -> int:
+    if not override.is_sweep_override() or not override.is_discrete_sweep():
+        return 1
+    if isinstance(span := override.value(), RangeSweep) and span.step:
+        ends = span.start or 0, span.stop or 0, span.step
+        if not all(abs(each) < math.inf for each in ends):
+            raise refusal(str(override.input_line), "a range needs finite numbers", "write key=range(1,3)")
+        start, stop, step = map(Fraction, ends)
+        return max(0, math.ceil((stop - start) / step))
+    return sum(1 for _ in override.sweep_iterator())
+
+
+def check_count(runs: int) -> None:
+    problem = f"has {runs:,} runs, and a command can have {MOST_RUNS:,}"
+    require(runs <= MOST_RUNS, "the sweep", ..., problem, "use fewer values, or divide it among several commands")
+
+
 def with_graph_files(words: Sequence[str]) -> list[str]:
     """Spell topology=graph.txt as Hydra needs it: topology=file topology.path=graph.txt."""
     spelt = []
@@ -248,6 +273,7 @@ def chosen(word: str, known: Sequence[str]) -> list[str]:
     override = _parse(word)
     if isinstance(value := override.value(), Glob):
         return list(value.filter([*known]))
+    check_count(_length(override))
     found = override.sweep_iterator() if override.is_sweep_override() else [value]
     return [each.text if isinstance(each, QuotedString) else str(each) for each in found]
 

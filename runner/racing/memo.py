@@ -14,7 +14,7 @@ class Memo:
 
     def read(self) -> Row:
         content = read_json(self.file) or {}
-        return content if content.pop("subject", None) == self.file.name else {}
+        return content if content.pop("subject", self.file.name) == self.file.name else {}
 
     def write(self, content: Row) -> None:
         with contextlib.suppress(OSError):  # the folder may belong to another user

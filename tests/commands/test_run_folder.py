@@ -34,6 +34,7 @@ SUMMARY_KEYS = {
     *("loss_workers_mean", "consensus_distance", "consensus_distance_max", "training_time_s", "epoch_time_s"),
     *("iteration_time_s", "compute_s", "wait_s", "data_s", "bytes_sent", "staleness", "staleness_mean"),
     *("restarts", "suspended_s", "diverged_at", "precision", "images_per_s", "images_per_s_per_gpu"),
+    "evaluation_count",
 }
 ROW_KEYS = {
     *("clock", "time_s", "worker", "step", "epoch", "samples", "loss", "lr", "compute_s", "wait_s", "data_s"),

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from distsgd.algorithms.topologies import sequence
-from distsgd.algorithms.topology import Graph, Mixing, Phases, Topology, parents
+from distsgd.algorithms.topology import Graph, Mixing, Phases, Topology, check_limits, parents
 from distsgd.core.conf.build import Node, build, locate
 from distsgd.core.graphs.naming import file_name, is_file
 from distsgd.core.graphs.objects import as_topology
@@ -28,7 +28,7 @@ def make_topology(node: Node, size: int, name: str = "", tell: Tell | None = Non
     if "sequence" in node:
         parts = node["sequence"]
         require(isinstance(parts, list), "topology.sequence", parts, "must be a list of topologies")
-        return sequence(size, [make_topology(part, size, tell=tell) for part in parts])
+        return sequence(size, _parts(parts, size, tell))
     name = name or (file_name(node) if is_file(node) else str(node.get("_target_")))
     graph, weights = _called(node, size, name)
     topology = as_topology(graph, name, weights, tell)
@@ -37,6 +37,15 @@ def make_topology(node: Node, size: int, name: str = "", tell: Tell | None = Non
         problem = "gives another graph at each call, but every process must get the same one"
         require(is_steady, "topology", name, problem, "seed it inside, or set its argument, as in topology.seed=0")
     return topology
+
+
+def _parts(nodes: list[Node], size: int, tell: Tell | None) -> list[Topology]:
+    """Build the parts of one graph, and stop as soon as they are too large together."""
+    parts, edges = [], 0
+    for node in nodes:
+        parts.append(make_topology(node, size, tell=tell))
+        check_limits(size, edges := edges + parts[-1].edges)
+    return parts
 
 
 def _called(node: Node, size: int, name: str) -> tuple[object, str]:
@@ -81,7 +90,7 @@ def make_schedule(
     starts = [phase["epoch"] for phase in phases]
     if iterations_per_epoch is not None:
         starts = [round(epoch * iterations_per_epoch) for epoch in starts]
-    topologies = [make_topology(phase["topology"], size, tell=tell) for phase in phases]
+    topologies = _parts([phase["topology"] for phase in phases], size, tell)
     return Phases([*zip(starts, topologies, strict=True)])
 
 

@@ -16,13 +16,14 @@ from typing import Any
 import numpy as np
 
 from distsgd.core.graphs.cells import rows_of
-from distsgd.core.graphs.links import GraphError, Links, of_edges
+from distsgd.core.graphs.links import GraphError, Links, of_edges, of_sparse
 from distsgd.core.graphs.naming import short_name
 from distsgd.core.graphs.objects import links_in
 from distsgd.core.graphs.tables import EDGE_LIST, Form, Reading, of_table
 from distsgd.errors import ConfigError, require
 
 FORMATS = "save it as text, CSV, JSON, GraphML or GML, or with numpy.save or torch.save"
+MOST_LINES = 2_500_000  # half the most edges, because a line usually stands for both directions
 OF_NETWORKX = {  # a reader, and how its format begins
     "read_gexf": re.compile(r"\s*<.*?<gexf|\s*<gexf", re.DOTALL),
     "read_graphml": re.compile(r"\s*<"),
@@ -63,6 +64,8 @@ def _read(content: bytes, reading: Reading, suffix: str) -> list[Links]:
     if content.startswith((b"\x93NUMPY", b"PK\x03\x04", b"\x80")):
         return links_in(_parsed(_arrays, content), reading)
     text = _decoded(content)
+    if (lines := text.count("\n")) > MOST_LINES:
+        raise GraphError(f"has {lines:,} lines, and the limit is {MOST_LINES:,}; use a graph with fewer edges")
     for reader, beginning in OF_NETWORKX.items():
         if beginning.match(text[:2000]):
             return links_in(_parsed(_with_networkx, reader, text, reading.directed))
@@ -85,7 +88,7 @@ def _read(content: bytes, reading: Reading, suffix: str) -> list[Links]:
 def _parsed(parse: Any, *arguments: Any) -> Any:
     try:
         return parse(*arguments)
-    except GraphError:
+    except (GraphError, ConfigError):
         raise
     except Exception as error:  # each library has its own errors for a damaged file
         reason = str(error).partition("\n")[0]
@@ -124,7 +127,6 @@ def _arrays(content: bytes) -> Any:
 
 
 def _of_scipy(arrays: dict[str, Any]) -> Any:
-    W = np.zeros(arrays["shape"])
     if "indptr" in arrays:
         lines = np.repeat(np.arange(len(arrays["indptr"]) - 1), np.diff(arrays["indptr"]))
         places = (
@@ -132,8 +134,7 @@ def _of_scipy(arrays: dict[str, Any]) -> Any:
         )
     else:
         places = arrays["row"], arrays["col"]
-    np.add.at(W, places, arrays["data"])
-    return W
+    return of_sparse(arrays["shape"], places, arrays["data"])
 
 
 def _matrix_market(text: str) -> Any:
@@ -141,10 +142,10 @@ def _matrix_market(text: str) -> Any:
     if "coordinate" not in kind:
         raise GraphError(f"is a dense Matrix Market file; {FORMATS}")
     (_, sizes), *entries = rows_of(text)
-    W = np.zeros((int(sizes[0]), int(sizes[1])))
-    for _, (i, j, *weight) in entries:
-        W[int(i) - 1, int(j) - 1] = float(weight[0]) if weight else 1.0
-    return W + np.tril(W, -1).T if "symmetric" in kind else W
+    weights = {(int(i) - 1, int(j) - 1): float(weight[0]) if weight else 1.0 for _, (i, j, *weight) in entries}
+    listed = [*weights.items(), *(((j, i), w) for (i, j), w in weights.items() if i > j and "symmetric" in kind)]
+    indices = np.array([place for place, _ in listed], dtype=int).reshape(-1, 2).T
+    return of_sparse([*map(int, sizes[:2])], indices, [weight for _, weight in listed])
 
 
 def _with_networkx(reader: str, text: str, directed: bool | None) -> Links:

@@ -13,7 +13,7 @@ from typing import Any
 
 import numpy as np
 
-from distsgd.algorithms.topology import TOLERANCE
+from distsgd.algorithms.topology import TOLERANCE, check_limits
 from distsgd.core.graphs.cells import is_missing
 
 Edge = tuple[Hashable, Hashable, float]
@@ -70,27 +70,49 @@ class Links:
 
 def of_matrix(W: Any) -> Links:
     """Return the links of a square array: an adjacency matrix or a mixing matrix."""
-    for i, j in np.argwhere(~np.isfinite(W))[:1]:
-        raise GraphError(f"has the weight {W[i, j]} in row {i} and column {j}; weights must be finite numbers")
-    W = np.where(abs(W) < TOLERANCE, 0.0, W)
-    by_columns = Links(_rows(W.T), "a mixing matrix")
-    links = by_columns if by_columns.has_shares else Links(_rows(W), "an adjacency matrix")
-    if np.allclose(W, W.T):
+    is_entry = ~(abs(W) < TOLERANCE)  # NaN is one
+    check_limits(len(W), int(is_entry.sum()))
+    rows, columns = np.nonzero(is_entry)
+    return _of_entries(len(W), rows, columns, W[is_entry])
+
+
+def of_sparse(shape: Sequence[int], indices: Any, values: Any) -> Any:
+    """Return the links of a sparse matrix, whose repeated entries add up. `indices` are its rows and its columns.
+
+    If it is not square, or has three rows at most, it may be a list of edges. Then return it as a dense array.
+    """
+    height, width = map(int, shape)
+    check_limits(height, len(values) if height == width else height * width)
+    places, where = np.unique(np.ravel_multi_index(tuple(indices), (height, width)), return_inverse=True)
+    sums = np.bincount(where, values, len(places))
+    if height == width > 3:
+        is_kept = ~(abs(sums) < TOLERANCE)
+        return _of_entries(height, *np.divmod(places[is_kept], width), sums[is_kept])
+    return np.bincount(places, sums, height * width).reshape(height, width)
+
+
+def _of_entries(size: int, rows: Any, columns: Any, values: Any) -> Links:
+    """Return the links of a matrix from its entries that are not 0, which come row by row."""
+    for at in np.flatnonzero(~np.isfinite(values))[:1]:
+        place = f"row {rows[at]} and column {columns[at]}"
+        raise GraphError(f"has the weight {values[at]} in {place}; weights must be finite numbers")
+    by_rows, by_columns = ([{i: 0.0} for i in range(size)] for _ in range(2))
+    for i, j, weight in zip(rows.tolist(), columns.tolist(), values.tolist(), strict=True):
+        by_rows[i][j] = by_columns[j][i] = weight
+    mixing = Links(by_columns, "a mixing matrix")
+    links = mixing if mixing.has_shares else Links(by_rows, "an adjacency matrix")
+    if np.allclose(values, [by_rows[j].get(i, 0.0) for i, j in zip(rows.tolist(), columns.tolist(), strict=True)]):
         return links
-    meaning = "is the weight that worker i gives to j" if links is by_columns else "is a link from worker i to j"
+    meaning = "is the weight that worker i gives to j" if links is mixing else "is a link from worker i to j"
     return links.remarking(f"it is not symmetric, and the entry in row i and column j {meaning}")
-
-
-def _rows(W: Any) -> list[dict[int, float]]:
-    places = map(np.flatnonzero, W)
-    return [{i: 0.0} | dict(zip(at.tolist(), W[i, at].tolist(), strict=True)) for i, at in enumerate(places)]
 
 
 def of_edges(edges: Iterable[Edge], is_directed: bool, kind: str, nodes: Iterable[Hashable] = ()) -> Links:
     """Return the links of edges between nodes of any names. `nodes` may list some that have no edge."""
     edges = list(edges)
     ranks, remarks = _ranks([*nodes, *(node for edge in edges for node in edge[:2])])
-    sent: list[dict[int, float]] = [{} for _ in range(len({*ranks.values()}))]
+    check_limits(size := len({*ranks.values()}), len(edges))
+    sent: list[dict[int, float]] = [{} for _ in range(size)]
     for source, target, weight in edges:
         i = ranks[source]
         j = ranks[target]

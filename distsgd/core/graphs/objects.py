@@ -6,8 +6,8 @@ from typing import Any
 
 import numpy as np
 
-from distsgd.algorithms.topology import Mixing, Topology
-from distsgd.core.graphs.links import Edge, GraphError, Links, of_edges, of_matrix, whole_number
+from distsgd.algorithms.topology import Mixing, Topology, check_limits
+from distsgd.core.graphs.links import Edge, GraphError, Links, of_edges, of_matrix, of_sparse, whole_number
 from distsgd.core.graphs.tables import Reading, of_table
 from distsgd.core.graphs.weights import Tell, weighted
 from distsgd.errors import ConfigError
@@ -37,6 +37,7 @@ def links_in(graph: Any, reading: Reading | None = None) -> list[Links]:
     if isinstance(graph, Mixing):
         return [Links([{i: graph.own[i], **sent} for i, sent in enumerate(graph.outgoing)], "a mixing matrix")]
     if hasattr(graph, "is_directed"):
+        check_limits(len(graph), graph.number_of_edges() * (1 if graph.is_directed() else 2))
         edges = [(i, j, _weight(data)) for i, j, data in graph.edges(data=True)]
         return [of_edges(edges, graph.is_directed(), "a graph", graph.nodes)]
     if isinstance(graph, Mapping):
@@ -59,12 +60,22 @@ def _is_row(part: Any) -> bool:
 
 
 def _as_array(array: Any) -> Any:
-    if hasattr(array, "to_dense") and hasattr(array, "detach"):  # torch, whose bfloat16 numpy lacks
-        return array.detach().cpu().to_dense().double().numpy()
-    return np.asarray(array.toarray() if hasattr(array, "toarray") else array)
+    """Return a dense array, or the links of a sparse one."""
+    if hasattr(array, "tocoo"):  # scipy
+        entries = array.tocoo()
+        return of_sparse(array.shape, (entries.row, entries.col), entries.data)
+    if not (hasattr(array, "to_dense") and hasattr(array, "detach")):
+        return np.asarray(array)
+    array = array.detach().cpu()  # torch, whose bfloat16 numpy lacks
+    if array.ndim == 2 and "sparse" in str(array.layout):
+        entries = array.to_sparse_coo().coalesce()
+        return of_sparse(array.shape, entries.indices().numpy(), entries.values().double().numpy())
+    return array.to_dense().double().numpy()
 
 
 def _of_array(array: Any, reading: Reading) -> list[Links]:
+    if isinstance(array, Links):
+        return [array]
     if array.ndim == 3 or array.dtype.kind not in "biuf":
         return links_in([*array] if array.ndim == 3 else array.tolist(), reading)
     if array.ndim != 2 or not array.size:
@@ -73,6 +84,7 @@ def _of_array(array: Any, reading: Reading) -> list[Links]:
     if rows == columns and reading.form in ("auto", "matrix") and (rows > 3 or array.max() <= 1):
         return [of_matrix(array.astype(float))]
     is_edge_index = rows == 2 < columns and (array % 1 == 0).all()  # as in PyTorch Geometric
+    check_limits(0, max(rows, columns))
     if not is_edge_index and columns > 3 and rows % columns and reading.form == "auto":
         raise GraphError(f"holds a matrix of {rows} rows and {columns} columns, which is not square; give {FORMS}")
     return _of_rows((array.T if is_edge_index else array).tolist(), reading, is_array=True)
