@@ -192,7 +192,7 @@ def _mismatch(rows: list[Row], summary: Row) -> str | None:
 def write_summary(folder: Path, summary: Row) -> None:
     """Finish a run. Its evaluations must be on the disk, and are counted so that a loss of some can be noticed."""
     rows, _ = read_evaluations(Run(folder, "", "running"))
-    write_json(RunFolder(folder).summary_file, summary | ({"evaluation_count": len(rows)} if rows else {}))
+    write_json(RunFolder(folder).summary_file, summary | {"evaluation_count": len(rows)})
 
 
 def damage(folder: Path) -> str | None:

@@ -166,3 +166,15 @@ def test_a_signal_stops_it_also_when_worker_0_waits_for_the_others_to_finish(tmp
     assert again.status == 0, again.stdout
     *workers, centre = map(fields, last_parts(run))
     assert centre["k"] == sum(-(-worker["k"] // 3) for worker in workers)
+
+
+def test_it_resumes_with_all_its_evaluations_although_their_file_was_emptied(tmp_path: Path) -> None:
+    typed = (*RUN, "evaluation.every=1", "checkpoint_every=50")
+    assert type_in(*typed, cwd=tmp_path).status == 0
+    run = the_run(tmp_path)
+    whole = numbers(run)
+    for name in ("summary.json", "state.json"):
+        (run / name).unlink()
+    (run / "evaluations.jsonl").write_text("")
+    assert "resumes from step 250" in type_in(*typed, cwd=tmp_path).stdout
+    assert numbers(run) == whole

@@ -1,16 +1,20 @@
 """The rounds of a search or a race never span two versions of the user's files."""
 
+import contextlib
+import math
 import sys
 from pathlib import Path
 
 import pytest
 
 from distsgd.runner import main
-from distsgd.runner.errors import ConfigError
+from distsgd.runner.errors import ConfigError, RunFailedError
+from distsgd.runner.launchers.virtual import SideBySide
 from distsgd.runner.racing.candidates import Candidate
 from distsgd.runner.racing.journal import KeptTrack
 from distsgd.runner.racing.task import make_task
 from distsgd.runner.racing.track import Heat
+from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.tuning.lines import Lines
 from distsgd.runner.tuning.search import searches_of
 
@@ -58,3 +62,17 @@ def test_a_race_stops_after_an_edit_and_then_forgets_its_journal(name):
     with pytest.raises(ConfigError, match="changed while this command ran"):
         track.run([Heat(candidate, 16)], share=0)
     assert KeptTrack(task, 1e3).folders == {}
+
+
+@pytest.mark.parametrize("by_method", [True, False])
+def test_only_a_method_that_raises_has_lost_its_run_in_a_race(by_method, monkeypatch):
+    def fail(_, folder):
+        RunFolder(folder).write_error(0, "it broke", "", by_method=by_method)
+        raise RunFailedError("it broke")
+
+    monkeypatch.setattr(SideBySide, "launch", fail)
+    cost = "cost.seconds_per_gradient=0.1", "cost.message_bytes=1e6"
+    track = KeptTrack(make_task(["dataset=digits", "nodes=2", "gpus_per_node=1", *cost]), 1e3)
+    with contextlib.nullcontext() if by_method else pytest.raises(ConfigError, match="it broke"):
+        track.run([Heat(Candidate("allreduce", "sgd", 0.1), 8)])
+    assert [point.loss for point in track.results.values()] == [math.inf] * by_method
