@@ -1,13 +1,15 @@
 """Mark the runs of a report that were made with different versions of the same code, data, graph or split."""
 
 import contextlib
+from collections import Counter
 from collections.abc import Iterable
+from pathlib import Path, PurePosixPath
 
 from distsgd.core.conf import names
 from distsgd.core.conf.build import targets
 from distsgd.runner.corrections import OF_DATA
 from distsgd.runner.identity import GROUPS, PROVENANCE
-from distsgd.runner.runs import configured
+from distsgd.runner.runs import archives, configured, kept_files
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import Key, grouped
@@ -49,9 +51,32 @@ def _with_other_versions(rows: list[Row], key: str) -> set[int]:
         for name in _named(row, key):
             users.setdefault(name, []).append(row)
     mixed = [row for own in users.values() if len({each.get(key) for each in own}) > 1 for row in own]
+    if key == "code" and users:
+        mixed += _with_edited_files([row for row in rows if row.get("code") and "run" in row])
     if key == "data_fingerprint" and len({row.get("data") for row in rows} - {None}) > 1:
         mixed += [row for row in rows if row.get("data")]  # nothing else names the data
     return {*map(id, mixed)}
+
+
+def _with_edited_files(rows: list[Row]) -> list[Row]:
+    """Return the runs that use an edited built-in file, or a file of which the results keep another version too."""
+    by_code = grouped(rows, ["code"])
+    files = {code: _kept_files(own[0]) for code, own in by_code.items()}
+    versions = Counter(name for name, _ in {file for each in files.values() for file in each.items()})
+
+    def is_edited(name: str) -> bool:
+        return versions[name] > 1 or name.partition("/")[0] in names.ROOMS
+
+    return [row for code, own in by_code.items() if any(map(is_edited, files[code])) for row in own]
+
+
+def _kept_files(row: Row) -> dict[str, bytes]:
+    code, folder = PurePosixPath(kept_files.FOLDER, row["code"]), row["run"].folder
+    with contextlib.suppress(OSError):
+        place = next((each for each in folder.parents if Path(each, code).is_dir()), None)
+        found = archives.code_files(code, folder, place and Path(place))
+        return {name.removeprefix(f"{code}/"): content for name, content in found.items()}
+    return {}
 
 
 def _named(row: Row, key: str) -> list[Key]:

@@ -78,7 +78,7 @@ def write(archive: Path, place: Path, folders: Iterable[Path], results_dir: Path
             summary = read_json(folder / "summary.json") or {}
             by_code |= {PurePosixPath(kept_files.FOLDER, str(summary.get(key))): folder for key in PROVENANCE}
         for code in filter(is_code, by_code):
-            files = _code_files(code, by_code[code], results_dir) | files
+            files = code_files(code, by_code[code], results_dir) | files
         packed = io.BytesIO()
         with tarfile.open(fileobj=packed, mode="w") as tar:
             for name in sorted(files, key=lambda name: (name.rpartition("/")[2], name)):  # similar files compress best
@@ -135,7 +135,7 @@ def _refuse_secret(folder: Path) -> None:
         require(not secrets.is_exposed(key, value), folder, ..., f"its setting {key} holds a secret", remedy)
 
 
-def _code_files(code: PurePosixPath, folder: Path, results_dir: Path | None) -> Files:
+def code_files(code: PurePosixPath, folder: Path, results_dir: Path | None) -> Files:
     """Return the user's files of a run, from the archive that it is in and from the results folder."""
     sources = (_OPENED.get(each, {}) for each in folder.parents)
     files = {name: content for each in sources for name, content in each.items() if name.startswith(f"{code}/")}

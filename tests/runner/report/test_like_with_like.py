@@ -23,6 +23,7 @@ from distsgd.runner.report.formats import FORMATS, latex
 from distsgd.runner.report.labels import Theme
 from distsgd.runner.report.sheets import sheet_of
 from distsgd.runner.runs.finding import find_runs
+from distsgd.runner.runs.kept_files import keep
 from distsgd.runner.studies.catalogue import Study
 from distsgd.runner.studies.presentation import figures_of, table_of
 
@@ -182,10 +183,21 @@ def test_two_versions_are_marked_whatever_else_differs(tmp_path, key, shared, ot
         assert "77b2aa" in text
 
 
-def test_different_files_are_no_versions(tmp_path):
-    for name, code in {"mine.Mine": "3fa9c1", "yours.Yours": "77b2aa"}.items():
-        write(tmp_path, name, code=code, unnamed={"algorithm._target_": name})
-    assert "provenance" not in typed(tmp_path, "table")
+@pytest.mark.parametrize(
+    ("files", "marks"),
+    [
+        ({"mynet.py": b"one"}, ["", ""]),
+        ({"mynet.py": b"two"}, ["code 3fa9c1", "code 77b2aa"]),
+        ({"mynet.py": b"one", "algorithms/sgp.py": b"edited"}, ["", "code 77b2aa"]),
+    ],
+)
+def test_runs_that_share_only_some_files_are_marked_if_those_differ(tmp_path, files, marks):
+    model = {"model._target_": "mynet.Net"}
+    write(tmp_path, "mine.Mine", code="3fa9c1", unnamed=model | {"algorithm._target_": "mine.Mine"})
+    write(tmp_path, "sgp", code="77b2aa", unnamed=model)
+    keep(tmp_path, "3fa9c1", {"mine.py": b"mine", "mynet.py": b"one"})
+    keep(tmp_path, "77b2aa", files)
+    assert [row["provenance"] for row in exported(tmp_path, "table")] == marks
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)
