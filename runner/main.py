@@ -10,9 +10,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from distsgd.errors import as_typed
 from distsgd.runner import version
 from distsgd.runner.commands import help as helps
 from distsgd.runner.commands.announcements import announcements, introduction, warnings
+from distsgd.runner.config import select
 from distsgd.runner.configuration import one_machine, tuning
 from distsgd.runner.configuration.compose import compose_all, naming
 from distsgd.runner.configuration.mistakes import with_others
@@ -30,6 +32,8 @@ from distsgd.runner.studies.flags import StudyFlags, split_flags
 
 if TYPE_CHECKING:
     from distsgd.runner.tuning.search import Search
+
+OF_RESOURCES = ("launcher.", "recording.", "checkpoint_every", "record_every", "offload", "save_model", "tensorboard")
 
 
 @dataclass
@@ -135,7 +139,7 @@ def plan(command: Command) -> list[Cell]:
     runs: dict[Path, Cell] = {}
     for config, overrides in (cell for cells in resolved for cell in cells):
         if (folder := run_folder(config)) in runs:  # studies may share runs
-            _check_same_tracker(runs[folder][0], config)
+            _refuse_idle_sweep(runs[folder][0], config)
             _note_same_graph(runs[folder][0], config)
         runs[folder] = config, overrides
 
@@ -224,11 +228,14 @@ def report(command: Command) -> None:
         print(line)
 
 
-def _check_same_tracker(one: Config, other: Config) -> None:
-    first, last = (config["recording"]["tracker"] or "none" for config in (one, other))
-    problem = "cannot be swept, because both values give the same run"
-    remedy = "choose one; to copy the finished run to another tracker, repeat the command with that one"
-    require(first == last, "recording.tracker", f"{first},{last}", problem, remedy)
+def _refuse_idle_sweep(one: Config, other: Config) -> None:
+    """Refuse a swept setting that gives the same run twice, because one of its values would be lost."""
+    for key in (key for key in one.typed if key in other.typed and key.startswith(OF_RESOURCES)):
+        first, last = (as_typed(select(config, key)) for config in (one, other))
+        remedy = "type a command with its own results_dir for each"
+        if key == "recording.tracker":
+            remedy = "choose one; to copy the finished run to another tracker, repeat the command with that one"
+        require(first == last, key, f"{first},{last}", "cannot be swept, because both values give the same run", remedy)
 
 
 def _note_same_graph(one: Config, other: Config) -> None:

@@ -90,3 +90,11 @@ def test_a_run_is_not_resubmitted_from_a_shell_with_other_variables(tmp_path, mo
     monkeypatch.setenv("NCCL_ALGO", "Tree")
     with refused("environment", mentions="NCCL_ALGO=Tree"):
         measured_with.check_shell(config, files)
+
+
+@pytest.mark.parametrize(
+    "word", ["launcher.partition=a,b", "launcher.variables.NCCL_DEBUG=INFO,WARN", "record_every=1,2"]
+)
+def test_a_sweep_whose_values_give_the_same_run_is_refused(word):
+    with refused(*word.split("=")):
+        main.plan(main.parse(["-m", *SLURM, word]))
