@@ -20,6 +20,7 @@ from distsgd.runner.errors import RunFailedError
 from distsgd.runner.identity import content, identity, settings
 from distsgd.runner.network import make_network, profile
 from distsgd.runner.problem import Problem
+from distsgd.runner.schema import Config
 from distsgd.runner.training.process import describe_error
 
 CPU, GPU = torch.device("cpu"), torch.device("cuda")
@@ -122,7 +123,7 @@ def test_only_a_long_run_is_compiled_and_it_says_so():
 def test_auto_keeps_identities_and_a_cpu_has_only_one_float32():
     auto, exact = configure(*ON_GPU), configure(*ON_GPU, "precision=float32")
     released = {key: value for key, value in auto.items() if key not in ("precision", "speedups", "flops_per_sample")}
-    assert identity(auto) == identity(released) != identity(exact)
+    assert identity(auto) == identity(Config(released)) != identity(exact)
     assert content(exact) == content(auto) | {"precision": "float32"}
     assert settings(exact) == settings(auto)  # tables have a column for it
     on_cpu = [configure("device=cpu", f"precision={name}") for name in ("auto", "float32", "tf32")]

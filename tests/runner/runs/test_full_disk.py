@@ -8,13 +8,13 @@ from typing import NoReturn
 
 import pytest
 import torch
+from harness import configure
 
 from distsgd.runner.errors import ConfigError, RunFailedError, UnwritableError
 from distsgd.runner.launchers.planned_runs import open_folder
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.files import RowWriter, read_json, unwritable, write_json
 from distsgd.runner.runs.folder import RunFolder, check_writable
-from distsgd.runner.schema import Config
 
 NO_ROOM = r"cannot be written \(No space left on device\)"
 
@@ -92,7 +92,9 @@ def test_it_is_refused_before_a_run(tmp_path, full):
     assert list((tmp_path / "runs").iterdir()) == []
 
 
-def test_a_run_that_cannot_begin_leaves_nothing(tmp_path, full):
+def test_a_run_that_cannot_begin_leaves_nothing(tmp_path, request):
+    config = configure()
+    request.getfixturevalue("full")
     with pytest.raises(UnwritableError, match=NO_ROOM):
-        open_folder(tmp_path / "abc", Config({"rerun": False}), [])
+        open_folder(tmp_path / "abc", config, [])
     assert list(tmp_path.iterdir()) == []
