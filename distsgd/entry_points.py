@@ -1,5 +1,6 @@
 """Starts the two commands. If only the library is installed, it says what they lack."""
 
+import os
 import sys
 from importlib import import_module
 from importlib.util import find_spec
@@ -33,4 +34,6 @@ def experiments() -> None:
 def _start(command: str, module: str) -> None:
     if message := lacking(command):
         sys.exit(message)
+    if os.environ.get("PYTHONHASHSEED") != "0":  # a user's sets must have one order in all processes and commands
+        os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], os.environ | {"PYTHONHASHSEED": "0"})
     import_module(module).main()

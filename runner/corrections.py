@@ -100,12 +100,14 @@ OF_DATA = OF_READING | {
     "tokenizer_ids": "the model had fewer tokens than the tokenizer's largest id needs",
     "float_scale": "the samples were scaled by a factor of 255 that their mean and std contradict",
     "transparency": "transparent pixels had no background, so a drawing could become all black",
+    "channels_last": "the height of images with their channels last was taken for their channels",
 }
 OF_MODEL = {
     "recomputed_dropout": "activation checkpointing drew other dropout masks than the forward pass",
     "extra_loss": "the model's own terms of the loss, such as the balance of its experts, were left out",
     "complex_numbers": "the model's complex tensors lost their imaginary part",
     "class_order": "the classifier's outputs were taken for other classes than its config.json says",
+    "token_rows": "rows of token numbers were standardised before the model looked them up",
 }
 """These depend on the model, and are found when it is tried before the launch."""
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from distsgd.runner.errors import ConfigError, require
+from distsgd.runner.hashes import Whole, of_all, sampled
 
 TOKENIZER, PROCESSOR = "tokenizer.json", "preprocessor_config.json"
 PREPROCESSING = (
@@ -22,7 +23,7 @@ DESCRIPTION = ("config.json", GENERATION, *PREPROCESSING)
 MORE_PREPROCESSING = ("chat_template.json", "additional_chat_templates/*.jinja", "processor_config.json")
 """These stay out of a folder's revision, which earlier runs depend on."""
 WEIGHTS = ("model.safetensors", "pytorch_model.bin")  # in order of preference; either may be split into shards
-BLOCKS, BLOCK = 256, 1 << 14  # a folder's revision covers this much of each file
+BLOCKS, BLOCK = 256, 1 << 14  # the sample of each file: see `hashes.Whole`
 
 
 def own_folder(name: str) -> Path | None:
@@ -134,22 +135,30 @@ def _is_described(folder: Path) -> bool:
 
 
 def _checked_hash(name: str, folder: Path, revision: str | None) -> str:
-    """Hash the model's files, of large ones only evenly spread blocks. Refuse them if they are not the `revision`."""
-    whole = hashlib.sha256()
+    """Hash the model's files. Refuse them if they are not the `revision`."""
+    sample = hashlib.sha256()
+    large: list[Path] = []
+    of_base = ""
     weights = [path for each in WEIGHTS for path in folder.glob(each.replace(".", "*."))]
     if base := base_of(folder):
         weights += folder.glob("adapter_*")
-        whole.update(_revision_of(find(*base), base[0]).encode())
+        of_base = _revision_of(find(*base), base[0])
+        sample.update(sampled(of_base).encode())
     for path in sorted(filter(Path.exists, [*weights, *(folder / each for each in DESCRIPTION)])):
         size = path.stat().st_size
-        whole.update(f"{path.name} {size}".encode())
+        sample.update(f"{path.name} {size}".encode())
+        large += [path] if size // BLOCKS > BLOCK else []
         with path.open("rb") as file:
             for start in range(0, size, max(BLOCK, size // BLOCKS)):
                 file.seek(start)
-                whole.update(file.read(BLOCK))
-    found = f"files-{whole.hexdigest()[:12]}"
+                sample.update(file.read(BLOCK))
+    found = f"files-{sample.hexdigest()[:12]}"
+    if large or isinstance(of_base, Whole):
+        whole = hashlib.sha256(f"{found} {of_base} {of_all(large)}".encode())
+        found = Whole.of(f"files-{whole.hexdigest()[:12]}", found)
     remedy = "restore the files, or type the command without model.revision for a new run"
-    require(revision in (None, found), "model.revision", revision, f"the files in {name} are now {found}", remedy)
+    is_same = revision in (None, found, sampled(found))
+    require(is_same, "model.revision", revision, f"the files in {name} are now {found}", remedy)
     return found
 
 

@@ -48,10 +48,11 @@ def other_senses(model: Any) -> list[str]:
     return sorted(name for name in idle if name.rpartition(".")[0] not in idle)
 
 
-def has_own_loss(model: nn.Module) -> bool:
-    """Return whether a class from outside transformers has returned a loss without asking its `loss_function`."""
+def unused_loss(model: nn.Module) -> float | None:
+    """Return the loss that a class from outside transformers has just computed without asking its `loss_function`."""
     is_users = is_model(model) and not type(base_of(model)).__module__.startswith("transformers.")
-    return is_users and bool(base_of(model).loss_function.__self__.has_own_loss)
+    loss = base_of(model).loss_function.__self__.own_loss if is_users else None
+    return None if loss is None else float(loss.mean())
 
 
 def make_trainable(model: nn.Module) -> None:
@@ -73,7 +74,8 @@ class _Hooks:
 
     def __init__(self, accepted: set[str], settings: Any) -> None:
         self.accepted, self.settings = accepted, settings
-        self.was_asked = self.has_own_loss = False  # some classes compute the cross-entropy themselves
+        self.was_asked = False
+        self.own_loss: Tensor | None = None  # some classes compute the cross-entropy themselves
 
     def before(self, _: nn.Module, inputs: tuple[Any, ...], options: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
         self.was_asked, options, wanted = False, dict(options), dict[str, Any](use_cache=False)
@@ -89,7 +91,7 @@ class _Hooks:
 
     def after(self, _: nn.Module, inputs: object, output: Any) -> Any:
         logits, extra = getattr(output, "logits", output), getattr(output, "loss", None)
-        self.has_own_loss = extra is not None and not self.was_asked
+        self.own_loss = None if extra is None or self.was_asked else extra.detach()
         return WithExtraLoss(logits, extra) if self.was_asked and extra is not None and extra.requires_grad else logits
 
 

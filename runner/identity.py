@@ -39,7 +39,12 @@ OUTSIDE = {
     "dataset.root", "dataset.download", "dataset.loader_processes", "dataset.tokenizer",
     "dataset.evaluated_samples",  # part of data_fingerprint if it leaves samples out
 }  # fmt: skip
-OF_READER = ("marks", "format", "template")  # of a built-in dataset; data_fingerprint covers their effect
+OF_READER = (
+    "marks",
+    "format",
+    "template",
+    "class_folders",
+)  # of a built-in dataset; data_fingerprint covers their effect
 BY_SHAPE = {target for target, value in declared("sized_by_layers").items() if value}  # only these use cost.network
 TIME_TO_COMPRESS = ("compress_on", "compress_bandwidth", "gpu_memory_bandwidth")  # of `cost`; need a compression
 PROVENANCE = ("corrections", "code", "data_fingerprint", "graph_fingerprint", "split_fingerprint", "measured_with")

@@ -136,6 +136,7 @@ dataset/imagenet:
   resize: 256
   held_out: null
   reader: auto
+  class_folders: null
 dataset/synthetic:
   _target_: runner.data.synthetic.synthetic
   shape:
@@ -1094,6 +1095,7 @@ dataset/*:
   format: null
   loss: answers
   template: null
+  class_folders: null
 algorithm/error_reset:
   _target_: algorithms.error_reset.ErrorReset
   worker: node

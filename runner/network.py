@@ -2,12 +2,13 @@
 
 import inspect
 import json
+import math
 import re
-import traceback
 from collections import deque
 from collections.abc import Mapping
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import torch
@@ -22,14 +23,31 @@ from distsgd.models.layers import Dropout, set_dropout_generator
 from distsgd.runner import autograd_graph, hugging_face
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.frozen import has_short_weights, keep_short
-from distsgd.runner.losses import WithExtraLoss
+from distsgd.runner.losses import IGNORED, WithExtraLoss, cross_entropy_in_float32
 from distsgd.runner.randomness import kept_generators, seed_generators
+from distsgd.runner.users_errors import one_line, refusing
 
 Setting = tuple[str, str]  # the key and the value that chose the model, for errors
+Batch = tuple[Tensor, Tensor]
+SCORED = 32  # tokens whose loss is computed; the softmax of all could take gigabytes
+RESHAPING = re.compile("View|Reshape|Squeeze|Unsqueeze|Transpose|Permute|Select|Slice|Clone|ToCopy|Alias")
+
+
+@dataclass(frozen=True)
+class Examples:
+    """Real samples to try a model on. Those with the same `key` are the same."""
+
+    key: str
+    shape: tuple[int, ...]
+    classes: int
+    is_standardised: bool
+    train: Batch = field(compare=False)  # two samples, because BatchNorm cannot train on one
+    test: Batch = field(compare=False)
+    tokens: tuple[Tensor, Tensor] | None = field(compare=False)  # both inputs unchanged, if they may be token numbers
 
 
 class Trial(NamedTuple):
-    """The results of running a model on blank samples."""
+    """The results of running a model on real samples."""
 
     keeps_state: bool  # it has buffers or draws random numbers, as BatchNorm and dropout do
     parameter_bytes: int
@@ -39,7 +57,7 @@ class Trial(NamedTuple):
     corrections: tuple[str, ...] = ()  # those of `corrections.OF_MODEL` that apply with any launcher
     recomputes_draws: bool = False  # it draws random numbers, and its backward pass repeats a forward pass
     class_names: tuple[str, ...] = ()  # what a classifier of transformers calls its outputs
-    has_own_loss: bool = False  # a user's class for transformers returns a loss that cannot be used
+    needs_two_samples: bool = False  # only known if the run trains on one sample at a time
 
 
 def make_network(node: Mapping[str, Any], shape: tuple[int, ...], classes: int, seed: int) -> nn.Module:
@@ -81,11 +99,11 @@ def plain_network(node: Mapping[str, Any], shape: tuple[int, ...], classes: int,
                 if arguments is attempts[-1] or "unexpected keyword argument" not in str(error.__cause__):
                     raise
             except Exception as error:  # a user's code can raise anything
-                raise ConfigError(*setting, _one_line(error)) from error
+                raise ConfigError(*setting, one_line(error)) from error
         if not isinstance(model, nn.Module):
             raise ConfigError(*setting, f"returns a {type(model).__name__}, not a torch.nn.Module")
         if any(map(is_lazy, model.parameters())):  # lazy layers draw their weights in the first forward pass
-            _forward(model.eval(), shape, setting, "the dataset")
+            _forward(model.eval(), (blank(1, shape), blank(1, shape)), setting, "the dataset")
             model.train()
     return model
 
@@ -99,21 +117,19 @@ def _argument_sets(target: Any, node: Mapping[str, Any], shape: tuple[int, ...],
     return [{name: known[name] for name in names if name in known and name not in node} for names in subsets]
 
 
-def try_network(node: Mapping[str, Any], shape: tuple[int, ...], classes: int, chosen: tuple[str, str]) -> Trial:
-    """Run the model on blank samples, and refuse it if it does not fit the data. The result is cached.
+def try_network(node: Mapping[str, Any], examples: Examples, chosen: Setting, one_at_a_time: bool = False) -> Trial:
+    """Run the model on real samples, and refuse it if it cannot train on them. The result is cached.
 
     `chosen` names the model and the dataset in messages: ("model=lenet", "dataset=digits").
     """
-    return _trial(json.dumps(node), shape, classes, *chosen)
+    return _trial(json.dumps(node), examples, *chosen, one_at_a_time)
 
 
-def needs_two_samples(node: Mapping[str, Any], shape: tuple[int, ...], classes: int) -> bool:
+def _needs_two_samples(model: nn.Module, inputs: Tensor) -> bool:
     """Return whether a BatchNorm layer would get only one value per channel from a batch of one sample."""
-    model = make_network(node, shape, classes, seed=0)
-    set_dropout_generator(model, torch.Generator())
     try:
-        with kept_generators(), torch.no_grad():
-            model(blank(1, shape))
+        with torch.no_grad():
+            model.train()(inputs[:1])
     except Exception as error:  # a user's code can raise anything; the run reports other errors
         return "more than 1 value per channel" in str(error)
     return False
@@ -129,12 +145,13 @@ class Profile(NamedTuple):
 
 
 @lru_cache(maxsize=16)
-def profile(frozen: str, shape: tuple[int, ...], classes: int) -> Profile:
+def profile(frozen: str, shape: tuple[int, ...], classes: int, takes_tokens: bool = False) -> Profile:
     """Run the model of a JSON node on blank samples. It must have passed `try_network`."""
     from torch.utils.flop_counter import FlopCounterMode
 
     node = json.loads(frozen)
     model = make_network(node, shape, classes, seed=0).eval()
+    shape = shape[:1] if takes_tokens else shape
     # Under no_grad, torch's transformer takes a path that is not counted. So we only drop the activations.
     dropping = torch.autograd.graph.saved_tensors_hooks(lambda _: None, lambda packed: packed)
     with kept_generators(), sdpa_kernel(SDPBackend.MATH), dropping, FlopCounterMode(display=False) as counter:
@@ -162,37 +179,32 @@ def _dropouts(model: nn.Module) -> list[nn.Module]:
     return [layer for layer in model.modules() if isinstance(layer, nn.Dropout | Dropout) and layer.p]
 
 
-def keeps_state(node: Mapping[str, Any], shape: tuple[int, ...], classes: int, chosen: tuple[str, str]) -> bool:
-    return try_network(node, shape, classes, chosen).keeps_state
-
-
-def parameter_bytes(node: Mapping[str, Any], shape: tuple[int, ...], classes: int, chosen: tuple[str, str]) -> int:
-    return try_network(node, shape, classes, chosen).parameter_bytes
-
-
-def changed_attribute(
-    node: Mapping[str, Any], shape: tuple[int, ...], classes: int, chosen: tuple[str, str]
-) -> str | None:
-    return try_network(node, shape, classes, chosen).changed_attribute
-
-
 @lru_cache(maxsize=16)
-def _trial(frozen: str, shape: tuple[int, ...], classes: int, choice: str, dataset: str) -> Trial:
+def _trial(frozen: str, examples: Examples, choice: str, dataset: str, one_at_a_time: bool) -> Trial:
     key, _, value = choice.partition("=")
-    node, setting = json.loads(frozen), (key, value)
-    model = make_network(node, shape, classes, seed=0)
+    node, setting, shape = json.loads(frozen), (key, value), examples.shape
+    model = make_network(node, shape, examples.classes, seed=0)
     set_dropout_generator(model, torch.Generator())
     draws, changed, recomputes = False, None, False
     applies = {"complex_numbers": any(each.is_complex() for each in (*model.parameters(), *model.buffers()))}
     memory = {parameter: parameter.detach() for parameter in model.parameters() if parameter.requires_grad}
-    with torch.random.fork_rng(devices=[]):
-        _checked_logits(model.eval(), shape, classes, setting, dataset)
+    has_values = node.get("has_weights", True)  # a dry run may lack them
+    with kept_generators():
+        if examples.tokens and _looks_up(model.eval(), examples.tokens[0]):
+            train, test = (
+                (rows, each[1]) for rows, each in zip(examples.tokens, (examples.train, examples.test), strict=True)
+            )
+            examples = replace(examples, train=train, test=test, is_standardised=False)
+            applies["token_rows"] = True
+        _checked_loss(model.eval(), examples, setting, dataset)
         if node["_target_"] == PRETRAINED and len(shape) == 1:
             problem, remedy = "lets each token see those after it, so it would learn nothing", "choose another model"
             require(_is_causal(model, min(shape[0], 8)), "model.name", node["name"], problem, remedy)
         if not node["_target_"].startswith("distsgd.models."):  # a user's model may behave differently in training
             state, before = torch.get_rng_state(), _plain_attributes(model)
-            logits, applies["extra_loss"] = _checked_logits(model.train(), shape, classes, setting, dataset)
+            loss, applies["extra_loss"] = _checked_loss(model.train(), examples, setting, dataset)
+            problem = f"has the loss {float(loss.detach())} on its first batch of {dataset}"
+            require(loss.isfinite() or not has_values, *setting, problem, "look for a log or a division of 0")
             draws = not torch.equal(state, torch.get_rng_state())
             changed = next((name for name, now in _plain_attributes(model).items() if before.get(name) != now), None)
             for name, parameter in model.named_parameters():
@@ -201,15 +213,31 @@ def _trial(frozen: str, shape: tuple[int, ...], classes: int, choice: str, datas
                 require(is_kept, *setting, f"its forward pass makes a new parameter {name}", remedy)
                 problem, remedy = f"its parameter {name} is complex", "store it with torch.view_as_real"
                 require(not (parameter.requires_grad and parameter.is_complex()), *setting, problem, remedy)
-            recomputes, applies["recomputed_dropout"] = _try_backward(model, logits, setting)
-    moves = not all(parameter.is_set_to(before) for parameter, before in memory.items())
-    has_dropout = any(isinstance(each, nn.Dropout | Dropout) for each in model.modules())
-    has_state = bool(draws or [*model.buffers()] or has_dropout)
+            recomputes, applies["recomputed_dropout"] = _try_backward(model, loss, setting, has_values)
+        moves = not all(parameter.is_set_to(before) for parameter, before in memory.items())
+        has_dropout = any(isinstance(each, nn.Dropout | Dropout) for each in model.modules())
+        has_state = bool(draws or [*model.buffers()] or has_dropout)
+        needs_two = one_at_a_time and has_state and _needs_two_samples(model, examples.train[0])
     size, trained = (sum(parameter.nbytes for parameter in each) for each in (model.parameters(), memory))
     corrections = tuple(name for name in applies if applies[name])
     names = hugging_face.class_names(model) if len(shape) > 1 else ()
-    has_own_loss = hugging_face.has_own_loss(model)
-    return Trial(has_state, size, changed, moves, trained, corrections, draws and recomputes, names, has_own_loss)
+    return Trial(has_state, size, changed, moves, trained, corrections, draws and recomputes, names, needs_two)
+
+
+@torch.no_grad()
+def _looks_up(model: nn.Module, rows: Tensor) -> bool:
+    """Return whether the values of these rows reach an embedding. One of positions gets the same for any rows."""
+    tables = [layer for layer in model.modules() if isinstance(layer, nn.Embedding | nn.EmbeddingBag)]
+
+    def looked_up(inputs: Tensor) -> list[Any]:
+        seen: list[Any] = []
+        with ExitStack() as hooks, suppress(Exception):  # the trial reports a failure
+            for table in tables:
+                hooks.enter_context(table.register_forward_pre_hook(lambda _, given: seen.append(given[0].tolist())))
+            model(inputs)
+        return seen
+
+    return bool(tables) and looked_up(rows) != looked_up((rows == 0).long())
 
 
 @torch.no_grad()
@@ -220,12 +248,13 @@ def _is_causal(model: nn.Module, length: int) -> bool:
     return bool((one - other).norm() <= 1e-3 * (one - one.mean(-1, keepdim=True)).norm()) or not one.isfinite().all()
 
 
-def _try_backward(model: nn.Module, logits: Tensor, setting: Setting) -> tuple[bool, bool]:
+def _try_backward(model: nn.Module, loss: Tensor, setting: Setting, has_values: bool) -> tuple[bool, bool]:
     """Return whether the backward pass repeats a forward pass, and whether that includes a dropout layer."""
     repeated: list[nn.Module] = []
     for layer in _dropouts(model):
         layer.register_forward_pre_hook(lambda layer, _: repeated.append(layer))
-    recomputes = runs_again(lambda: _check_all_parameters_used(model, logits, setting))
+    with refusing(*setting, "fails in its backward pass", "look for a tensor that it changes in place or detaches"):
+        recomputes = runs_again(lambda: _check_gradients(model, loss, setting, has_values))
     problem = "recomputes distsgd's own Dropout layer, which would draw other masks than in the forward pass"
     require(not any(isinstance(layer, Dropout) for layer in repeated), *setting, problem, "use torch.nn.Dropout")
     return recomputes, bool(repeated)
@@ -251,51 +280,85 @@ def samples(shape: tuple[int, ...]) -> str:
     return f"text of {shape[0]} tokens" if len(shape) == 1 else f"images of shape {shape}"
 
 
-def _forward(model: nn.Module, shape: tuple[int, ...], setting: Setting, dataset: str, count: int = 1) -> Any:
-    """Return the model's output for `count` samples of zeros."""
+def _forward(model: nn.Module, batch: Batch, setting: Setting, dataset: str, is_standardised: bool = False) -> Any:
+    """Return the model's output for a batch."""
+    inputs, labels = batch[0].clone(), batch[1]  # a model may change its input
     try:
         with torch.set_grad_enabled(model.training):
-            inputs = blank(count, shape)
-            return model(inputs, targets=inputs) if getattr(model, "takes_targets", False) else model(inputs)
+            return model(inputs, targets=labels) if getattr(model, "takes_targets", False) else model(inputs)
     except Exception as error:  # a user's code can raise anything
-        problem = f"fails on {samples(shape)} from {dataset} ({_one_line(error)})"
+        problem = f"fails on {samples(tuple(inputs.shape[1:]))} from {dataset} ({one_line(error)})"
+        remedy = "choose another model or dataset"
         if channels := re.search(r"to have (\d+) channels, but got (\d+)", str(error)):  # from torch's convolutions
             grey = " (grey)" if channels[2] == "1" else ""
             problem = f"needs images with {channels[1]} channels, but those of {dataset} have {channels[2]}{grey}"
-        raise ConfigError(*setting, problem, "choose another model or dataset") from error
+        elif inputs.shape[2:] == (1, 1):
+            remedy = "rows of a table arrive as (B, F, 1, 1), so begin with nn.Flatten()"
+        tables = [layer for layer in model.modules() if isinstance(layer, nn.Embedding | nn.EmbeddingBag)]
+        if is_standardised and (tables or re.search("one_hot|[Cc]lass values|ind(ex|ices)", str(error))):
+            remedy = "InMemory standardises the values. To keep token numbers, pass it mean=[0], std=[1], white=1, "
+            remedy += "and begin the model with rows.flatten(1).long()"
+        elif tables and isinstance(error, IndexError):
+            remedy = "give the embedding a row for every token number"
+        raise ConfigError(*setting, problem, remedy) from error
 
 
-def _checked_logits(
-    model: nn.Module, shape: tuple[int, ...], classes: int, setting: Setting, dataset: str
-) -> tuple[Tensor, bool]:
-    """Return the sum of the logits, and whether the model adds terms to the loss."""
-    count, mode = (2, "training") if model.training else (1, "evaluation")  # BatchNorm cannot train on one sample
-    logits = _forward(model, shape, setting, dataset, count)
-    if has_extra_loss := isinstance(logits, WithExtraLoss):
-        logits = logits.logits
-    expected = (count, *shape, classes) if len(shape) == 1 else (count, classes)
+def _checked_loss(model: nn.Module, examples: Examples, setting: Setting, dataset: str) -> tuple[Tensor, bool]:
+    """Return the loss of the training or the test samples, and whether the model adds terms to it."""
+    (inputs, labels), mode = (examples.train, "training") if model.training else (examples.test, "evaluation")
+    output = _forward(model, (inputs, labels), setting, dataset, examples.is_standardised)
+    logits, extra = output if isinstance(output, WithExtraLoss) else (output, None)
+    problem = f"gives labels of the shape {tuple(labels.shape)} and the type {labels.dtype}"
+    is_usable = labels.dtype == torch.int64 and labels.dim() == (2 if len(examples.shape) == 1 else 1)
+    key, _, name = dataset.partition("=")
+    require(is_usable, key, name, problem, "give each sample, or each token of a text, one int64 label")
+    expected = (*labels.shape, examples.classes)
     remedy = f"it must return logits of shape {expected}"
     if not isinstance(logits, Tensor) or logits.shape[:-1] != expected[:-1]:
-        output = f"the shape {tuple(logits.shape)}" if isinstance(logits, Tensor) else f"a {type(logits).__name__}"
-        raise ConfigError(*setting, f"returns {output} for a batch of {count} in {mode}", remedy)
-    if logits.shape[-1] < classes:
-        raise ConfigError(*setting, f"has {logits.shape[-1]} outputs, but {dataset} has {classes} classes", remedy)
-    return logits.sum(), has_extra_loss
+        found = f"the shape {tuple(logits.shape)}" if isinstance(logits, Tensor) else f"a {type(logits).__name__}"
+        raise ConfigError(*setting, f"returns {found} for a batch of {len(labels)} in {mode}", remedy)
+    if logits.shape[-1] < examples.classes:
+        problem = f"has {logits.shape[-1]} outputs, but {dataset} has {examples.classes} classes"
+        raise ConfigError(*setting, problem, remedy)
+    _check_own_loss(model, logits, inputs, setting)
+    scored = (labels.flatten() != IGNORED).nonzero()[-SCORED:, 0]
+    some = logits.flatten(0, -2)[scored]
+    if last := _squashing(logits, some):
+        problem = f"ends in a {last} in {mode}, but the loss takes logits and applies a softmax itself"
+        raise ConfigError(*setting, problem, f"remove the {last}")
+    loss = cross_entropy_in_float32(some, labels.flatten()[scored], reduction="sum")
+    return (loss, False) if extra is None else (loss + extra, True)
 
 
-def _check_all_parameters_used(model: nn.Module, logits: Tensor, setting: Setting) -> None:
+def _squashing(logits: Tensor, some: Tensor) -> str | None:
+    """Name the function that has turned the model's outputs into probabilities. `some` are rows of them."""
+    node: Any = logits.grad_fn
+    while node is not None and RESHAPING.match(node.name()):
+        node = node.next_functions[0][0]
+    if node is not None and (last := re.match("(Softmax|Sigmoid)Backward", node.name())):
+        return last[1].lower()
+    sums_to_one = some.numel() > 1 and (some >= 0).all() and ((some.float().sum(-1) - 1).abs() < 1e-5).all()
+    return "softmax" if sums_to_one else None
+
+
+def _check_own_loss(model: nn.Module, logits: Tensor, tokens: Tensor, setting: Setting) -> None:
+    """Refuse a class for transformers whose loss would be lost. It got the tokens as labels, and may shift them."""
+    if (own := hugging_face.unused_loss(model)) is None:
+        return
+    pairs = (logits.detach()[:, :-1], tokens[:, 1:]), (logits.detach(), tokens)
+    is_plain = any(math.isclose(own, cross_entropy_in_float32(*pair), rel_tol=1e-4) for pair in pairs)
+    problem = "computes a loss of its own, but only the cross-entropy of its logits would be trained"
+    remedy = "add its further terms to the result of `self.loss_function(logits, labels, ...)`"
+    require(is_plain, *setting, problem, remedy)
+
+
+def _check_gradients(model: nn.Module, loss: Tensor, setting: Setting, has_values: bool) -> None:
     trained = {name: parameter for name, parameter in model.named_parameters() if parameter.requires_grad}
     require(trained, *setting, "has no parameters to train")
-    gradients = autograd_graph.gradients(logits, [*trained.values()], autograd_graph.has_own_backward(logits))
+    gradients = autograd_graph.gradients(loss, [*trained.values()], autograd_graph.has_own_backward(loss))
     for name, gradient in zip(trained, gradients, strict=True):
-        require(gradient is not None, *setting, f"its parameter {name} is never used", "remove it, or freeze it")
-
-
-def _one_line(error: Exception) -> str:
-    """Describe an exception in one line, with its place in the user's code."""
-    text = str(error).partition("\n")[0]
-    if not isinstance(error, (RuntimeError, ValueError)):
-        text = f"{type(error).__name__}: {text}"
-    frames = [frame for frame in traceback.extract_tb(error.__traceback__) if "site-packages" not in frame.filename]
-    own = [frame for frame in frames if Path(frame.filename).parent != Path(__file__).parent]
-    return f"{text}, in {own[-1].filename}:{own[-1].lineno}" if own else text
+        if gradient is None:
+            raise ConfigError(*setting, f"its parameter {name} is never used", "remove it, or freeze it")
+        require(not gradient.is_sparse, *setting, f"its parameter {name} has a sparse gradient", "use sparse=False")
+        problem = f"the first gradient of its parameter {name} is NaN or infinite"
+        require(gradient.sum().isfinite() or not has_values, *setting, problem, "look for a root or a log of 0")

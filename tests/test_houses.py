@@ -79,6 +79,8 @@ LOAD_TORCH = {
     "quadratics",
     "randomness",
     "weights_file",
+    "configuration.rehearsal",
+    "configuration.repeating",
     "configuration.samplers",
     "machine.devices",
     "machine.halting",

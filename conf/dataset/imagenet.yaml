@@ -10,3 +10,5 @@ loader_processes: null     # image loaders per training process, at most one per
 held_out: null             # fraction of each class to evaluate on, if root has no train/ and val/; null: 0.1
 reader: auto               # auto: a GPU scales and flips the images; cpu: the loaders do, even with a GPU;
                            # pillow: they use torchvision's transforms on Pillow images, which is slower
+class_folders: null        # which of two levels of folders are the classes: outer (<class>/<any>/) | inner (<site>/<class>/);
+                           # null: outer, but refuse folders that have the same folders inside

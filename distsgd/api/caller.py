@@ -58,7 +58,7 @@ def _start(descriptor: int) -> subprocess.Popen[str]:
     """Start the launcher with the caller's import path, and in its process group, so that Ctrl-C and Ctrl-Z work."""
     path = dict.fromkeys(str(Path(entry).absolute()) for entry in (*sys.path, HOME))
     encoding = getattr(sys.stdout, "encoding", None) or "utf-8"
-    variables = os.environ | {INSIDE: "1", "PYTHONIOENCODING": f"{encoding}:replace"}
+    variables = os.environ | {INSIDE: "1", "PYTHONHASHSEED": "0", "PYTHONIOENCODING": f"{encoding}:replace"}
     variables.pop("FORCE_COLOR", None)  # Jupyter sets it, and rich would then redraw bars in the pipe
     return subprocess.Popen(
         [sys.executable, "-c", CODE, str(descriptor), *path],

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
-from functools import lru_cache
+import os
+import weakref
+from collections.abc import Callable
+from contextlib import closing, suppress
+from functools import lru_cache, partial, wraps
+from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from distsgd.core.conf import names
 from distsgd.core.conf.build import targets
@@ -12,55 +17,57 @@ from distsgd.runner import corrections
 from distsgd.runner.configuration.code_fingerprint import own_targets
 from distsgd.runner.configuration.loaders import default_loaders
 from distsgd.runner.data import load as load_dataset
-from distsgd.runner.data.files import note
-from distsgd.runner.errors import RunFailedError
-from distsgd.runner.identity import GROUPS, UNKNOWN, chosen, flat
+from distsgd.runner.errors import RunFailedError, require
+from distsgd.runner.hashes import Whole, in_results, sampled
+from distsgd.runner.identity import GROUPS, UNKNOWN, chosen, flat, has_own_dataset
 from distsgd.runner.schema import Config
 
 if TYPE_CHECKING:
     from distsgd.runner.data.dataset import Dataset
-    from distsgd.runner.network import Trial
+
+T = TypeVar("T")
+DIGITS = 6
+MOST_READ = 2e9  # bytes of samples that a command reads to identify a class without files
+
+
+def once_for_each(function: Callable[..., T]) -> Callable[..., T]:
+    """Keep a function's result while the dataset, its first argument, lives. The runs of a sweep share theirs."""
+    results: dict[int, T] = {}
+
+    @wraps(function)
+    def remembering(dataset: Dataset, *arguments: Any) -> T:
+        if id(dataset) in results:
+            return results[id(dataset)]
+        result = function(dataset, *arguments)
+        with suppress(TypeError):  # a class with __slots__
+            weakref.finalize(dataset, results.pop, id(dataset))
+            results[id(dataset)] = result
+        return result
+
+    return remembering
 
 
 def record(config: Config, dataset: Dataset) -> None:
     """Write the name, the fingerprints and the corrections of the data into a configuration."""
     if found := _of_data(config, dataset):
-        config["data"], config["data_fingerprint"] = found
-    if not config.is_analytic:
-        _record_split(config, dataset)
+        config["data"], whole = found
+        has_runs = partial(is_stored, sampled(whole))
+        config["data_fingerprint"] = in_results(whole, config.results_dir, has_runs, may_write=not config.dry_run)
+    if not config.is_analytic and (split := _of_split(config, dataset)):
+        config["split_fingerprint"] = split
     if new := _new_corrections(config, dataset):
         config["corrections"] = [*config.corrections, *new]
 
 
-def _record_split(config: Config, dataset: Dataset) -> None:
-    if (found := _of_split(config, dataset)) is None:
-        return
-    if found == _of_split(config, dataset):
-        config["split_fingerprint"] = found
-    else:
-        problem = "gives another split at each call, so its processes may disagree; use its argument `seed`"
-        note(f"warning: sampling={chosen(config, 'sampling')}: {problem}")
+def is_stored(fingerprint: str | None, runs: Path) -> bool:
+    """Return whether the folder has a run with this fingerprint in its identity."""
+    return fingerprint is not None and any(runs.glob(f"*/*-{fingerprint}*"))
 
 
 def _of_split(config: Config, dataset: Dataset) -> str | None:
     from distsgd.runner.configuration.samplers import split_fingerprint
 
     return split_fingerprint(config, dataset.train_labels)
-
-
-def record_model(config: Config, trial: Trial, dataset: Dataset) -> None:
-    """Add the corrections that depend on the model."""
-    from distsgd.runner.preprocessing import order_of
-
-    applied = {*trial.corrections}
-    if trial.recomputes_draws and config.launcher.simulated:  # threads changed each other's random numbers
-        applied.add("recomputed_dropout")
-    if trial.class_names and (names := getattr(dataset, "class_names", None)):
-        order = order_of(trial.class_names, names)
-        if order != sorted(order) if order else not config.fine_tunes:
-            applied.add("class_order")
-    if new := [name for name in corrections.OF_MODEL if name in applied and name not in config.corrections]:
-        config["corrections"] = [*config.corrections, *new]
 
 
 def _new_corrections(config: Config, dataset: Dataset | None) -> list[str]:
@@ -76,47 +83,49 @@ def check_data(config: Config, dataset: Dataset) -> None:
             f"this run cannot continue: it is from a version of distsgd that read {name} differently "
             f"({corrections.wrong(new)}); type the run-experiment command again for a corrected run"
         )
-    _check_split(config, dataset)
-    if config.data_fingerprint in (None, UNKNOWN):
-        return
-    found = _of_data(config, dataset)
-    differs = found is None or found[1] != config.data_fingerprint
-    if differs and found == _of_data(config, load_dataset(config.dataset)):  # unseeded data differ at every load
-        problem = f"your data ({name}) have changed since this run was configured"
+    if config.data_fingerprint not in (None, UNKNOWN) and not _is_unchanged(config, dataset):
+        problem = f"your data ({name}) have changed since this run was configured, or differ between its processes"
         raise RunFailedError(
             f"{problem}; restore them to resume, or type the run-experiment command again for a new run"
         )
-
-
-def _check_split(config: Config, dataset: Dataset) -> None:
-    if config.split_fingerprint is None or (found := _of_split(config, dataset)) == config.split_fingerprint:
-        return
-    if found == _of_split(config, load_dataset(config.dataset)):  # unseeded data differ at every load
+    if config.split_fingerprint not in (None, UNKNOWN) and config.split_fingerprint != _of_split(config, dataset):
         problem = f"your split {chosen(config, 'sampling')} has changed since this run was configured"
         raise RunFailedError(f"{problem}; restore it to resume, or type the run-experiment command again for a new run")
 
 
+def _is_unchanged(config: Config, dataset: Dataset) -> bool:
+    _, whole = _of_data(config, dataset) or ("", "")
+    if config.data_fingerprint == whole or config.data_fingerprint != sampled(whole):
+        return config.data_fingerprint == whole
+    return config.data_fingerprint == in_results(whole, config.results_dir, lambda _: True, may_write=True)
+
+
 def load_checked(config: Config, rank: int = 0) -> Dataset:
-    """Load the data in a process of a run, which may have waited in a queue or a sweep. Rank 0 calls `check_data`."""
+    """Load the data in a process of a run, which may have waited in a queue or a sweep, and check them.
+
+    Rank 0 checks files for all. What a user's code makes in memory may differ in each process.
+    """
+    from distsgd.runner.data.dataset import InMemory
+
     names.install()  # a user's code may import its own `models` at any time
     dataset = load_dataset(config.dataset, default_loaders(config))
-    if rank == 0 and hasattr(dataset, "fingerprint"):
+    is_users = isinstance(dataset, InMemory) and (has_own_dataset(config) or config.split_fingerprint)
+    if is_users or (rank == 0 and hasattr(dataset, "fingerprint")):
         check_data(config, dataset)
     elif rank == 0 and config.launcher.on_slurm:  # this takes a second copy: drawing batches may change a user's class
         check_data(config, load_dataset(config.dataset))
-    return dataset
+    return dataset.as_tokens() if isinstance(dataset, InMemory) and "token_rows" in config.corrections else dataset
 
 
 def _of_data(config: Config, dataset: Dataset) -> tuple[str, str] | None:
     """Return the name and fingerprint of the user's data. Files named in their classes' settings count too."""
     from distsgd.runner.data.fingerprint import of_content
 
-    # A pretrained model's tokenizer must not become the name of the data.
-    settings = config.dataset | {"tokenizer": None} if config.fine_tunes else config.dataset
-    named = tuple(path for path in _paths(settings) if path.exists())
+    named = _named(config)
     results_dir = Path(config.get("results_dir", "results")).absolute()
-    fingerprint_of = getattr(dataset, "fingerprint", None)  # a user's class may lack it
-    fingerprint = fingerprint_of() if fingerprint_of else _of_samples(dataset, _of_files(named, results_dir))
+    fingerprint = of_content_of(dataset, config)
+    if not hasattr(dataset, "fingerprint"):
+        fingerprint = of_content(fingerprint, _of_files(named, results_dir))
     own = own_targets(config)
     groups = [config[group] for group in GROUPS if group != "dataset" and own.intersection(targets(config.get(group)))]
     if given := tuple(path for group in groups for path in _paths(group) if path.is_file()):
@@ -125,7 +134,14 @@ def _of_data(config: Config, dataset: Dataset) -> tuple[str, str] | None:
         return None
     pattern = "/".join(Path(str(config.dataset.get("root") or "")).parts[-2:])  # such as texts/*.txt
     fallback = pattern or str(config.choices["dataset"])
-    return next((path.resolve().name for path in (*named, *given)), fallback), fingerprint[:6]
+    short = Whole.of(fingerprint[:DIGITS], sampled(fingerprint)[:DIGITS])
+    return next((path.resolve().name for path in (*named, *given)), fallback), short
+
+
+def _named(config: Config) -> tuple[Path, ...]:
+    """Return the files and folders in the dataset's settings. A pretrained model's tokenizer is none of them."""
+    settings = config.dataset | {"tokenizer": None} if config.fine_tunes else config.dataset
+    return tuple(path for path in _paths(settings) if os.path.exists(path))  # noqa: PTH110 - a text may be too long
 
 
 def _paths(node: dict[str, Any]) -> list[Path]:
@@ -134,25 +150,46 @@ def _paths(node: dict[str, Any]) -> list[Path]:
     return [Path(value).expanduser().absolute() for each in lists for value in each if isinstance(value, str) and value]
 
 
-def _of_samples(dataset: Dataset, files: str | None) -> str:
-    """Fingerprint all labels, one training batch, one test batch, and the files that the settings name."""
-    from distsgd.runner.data.fingerprint import of_content, of_tensors
+@once_for_each
+def of_content_of(dataset: Dataset, config: Config) -> str | None:
+    """Return a dataset's fingerprint. Of a class without one, hash all samples, or some if its settings name files."""
+    import torch
+
+    from distsgd.runner.data.fingerprint import completed, of_content, of_tensors
     from distsgd.runner.data.sampling import GlobalBatches
+    from distsgd.runner.data.scored import Listed
     from distsgd.runner.randomness import kept_generators, seed_generators
 
+    if hasattr(dataset, "fingerprint"):
+        return cast("str | None", dataset.fingerprint())
     labels = dataset.train_labels
     with kept_generators():
         seed_generators(0, "a look at data")
-        batches = dataset.batches(GlobalBatches(labels, 0, 1, min(500, len(labels))), 0, 0)
-        seen = of_tensors(labels, *batches(0), *next(iter(dataset.test_batches(500))))
-        batches.close()
-    return of_content(seen, files)
+        with closing(dataset.batches(GlobalBatches(labels, 0, 1, min(500, len(labels))), 0, 0)) as batches:
+            batch = batches(0)
+            seen = of_tensors(labels, *batch, *next(iter(dataset.test_batches(500))))
+        count = max(len(labels), dataset.test_size)
+        if _named(config) or count <= 500:
+            return seen
+        if count * batch[0][0].nbytes > MOST_READ:
+            runs = Path(config.results_dir).expanduser() / "runs"
+            problem = "has too many samples to hash, so an edit of the data would give no new run"
+            remedy = (
+                "name its files or their folder in a setting, or give it a method fingerprint() that returns a hash"
+            )
+            has_runs = is_stored(sampled(of_content(seen, None))[:DIGITS], runs)  # they must stay resumable
+            require(has_runs, "dataset", chosen(config, "dataset"), problem, remedy)
+            return seen
+        numbers = [*torch.arange(len(labels)).split(500)]
+        with closing(dataset.batches(Listed(numbers), 0, 0)) as batches:
+            everything = chain(map(batches, range(len(numbers))), dataset.test_batches(500))
+            return completed(seen, [of_tensors(*each) for each in everything])
 
 
 @lru_cache(maxsize=4)
 def _of_files(places: tuple[Path, ...], results_dir: Path | None = None) -> str | None:
-    """Fingerprint the names, sizes and some content of these files and folders. Skip the results folder."""
-    from distsgd.runner.data.fingerprint import MOST_BYTES, of_content, of_files
+    """Fingerprint the names, sizes and content of these files and folders. Skip the results folder."""
+    from distsgd.runner.data.fingerprint import MOST_BYTES, completed, of_content, of_files, of_large_files
 
     found = [(number, place, path) for number, place in enumerate(places) for path in [place, *place.rglob("[!.]*")]]
     files = {
@@ -160,4 +197,9 @@ def _of_files(places: tuple[Path, ...], results_dir: Path | None = None) -> str 
         for number, place, path in sorted(found)
         if path.is_file() and "__pycache__" not in path.parts and results_dir not in path.absolute().parents
     }
-    return of_content(*files, of_files([*files.values()], MOST_BYTES // len(files))) if files else None
+    if not files:
+        return None
+    contents = of_files([*files.values()], most := MOST_BYTES // len(files))
+    sample = of_content(*files, contents)
+    large = [path for path, (size, _) in zip(files.values(), contents, strict=True) if size > most]
+    return completed(sample, of_large_files(large, by_folder=len(large) > 100)) if large else sample

@@ -1,6 +1,8 @@
 """Prepares `model=pretrained` before the launch: fetches it, and gives the dataset and the optimizer what suits it."""
 
 import contextlib
+import os
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -10,6 +12,7 @@ from distsgd.runner.configuration import tokenizing
 from distsgd.runner.data import BUILT_IN
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError, require
+from distsgd.runner.hashes import in_results, sampled
 from distsgd.runner.identity import chosen
 from distsgd.runner.schema import Config, Node
 
@@ -39,13 +42,20 @@ def prepare(config: Config) -> None:
         _continue_adapters(model, adapters)
     if model["lora"]:
         _require_package("peft", "model.lora", model["lora"])
-    folder, model["revision"] = hub.describe(model["name"], revision)
+    folder, found = hub.describe(model["name"], revision)
+    model["revision"] = in_results(found, config.results_dir, partial(_is_stored, found), may_write=not config.dry_run)
     kind = _kind(model["name"], folder)
     remedy = "merge them into their model with peft's `merge_and_unload`, and save that"
     require(adapters is None or kind == "text", "model.name", name, "holds the adapters of a classifier", remedy)
     if str(config.dataset.get("_target_")).startswith(BUILT_IN):  # refuse it before it is read
         _require_kind(config, kind, "text" if "tokenizer" in config.dataset else "images")
     (_prepare_text if kind == "text" else _prepare_images)(config, folder)
+
+
+def _is_stored(revision: str, runs: Path) -> bool:
+    """Return whether a run has the hash that earlier versions gave the model's folder."""
+    files = (path for path in runs.glob("*/*/config.yaml") if os.access(path, os.R_OK))
+    return any(sampled(revision).encode() in path.read_bytes() for path in files)
 
 
 def _continue_adapters(model: Node, adapters: dict[str, Any]) -> None:

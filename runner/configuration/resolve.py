@@ -16,7 +16,6 @@ from distsgd.runner.cluster import make
 from distsgd.runner.config import check_target, iterations, scaled_lr
 from distsgd.runner.configuration import (
     analytic,
-    data_fingerprint,
     fine_tuning,
     inherited,
     measured_with,
@@ -31,7 +30,7 @@ from distsgd.runner.configuration import (
 )
 from distsgd.runner.configuration.factories import make_algorithm, make_sampler, make_span
 from distsgd.runner.configuration.graphs import resolve_graph
-from distsgd.runner.configuration.launcher_rules import Rules, choice_of, fill, rules_of
+from distsgd.runner.configuration.launcher_rules import choice_of, fill, rules_of
 from distsgd.runner.configuration.method import resolve_method
 from distsgd.runner.data.files import notes
 from distsgd.runner.errors import ConfigError, require
@@ -60,6 +59,8 @@ def resolve(composed: Composed) -> Config:
     outputs.check_trackers(config)
     outputs.resolve_saving(config)
     _check_torch(config)  # this imports torch, so the quick checks come first
+    from distsgd.runner.configuration import rehearsal, repeating
+
     resolve_method(config)
     if config.is_analytic:
         analytic.check_resolved(config)
@@ -81,7 +82,7 @@ def resolve(composed: Composed) -> Config:
         _check_stopping(config)
         tuning.check_resolved(config)
     if dataset is not None and not config.is_analytic:
-        _check_model(config, dataset, launcher, steps_per_epoch)
+        rehearsal.check(config, dataset, launcher, iterations(config, steps_per_epoch))
     launcher.check_resolved(config)
     protection.check_connections(config)
     if config.is_elastic:
@@ -95,6 +96,8 @@ def resolve(composed: Composed) -> Config:
             notes[f"{', '.join(colon_targets)}: {note}"] = None
         config.clear()
         config.update(earlier)
+    if dataset is not None and not config.is_analytic and not exists(run_folder(config)):
+        repeating.check(config, dataset)
     if not config.dry_run:
         check_writable(config.results_dir)
     composed.update(config)  # a plain dict was copied above
@@ -254,31 +257,3 @@ def _check_stopping(config: Config) -> None:
             ] = None
     problem = "workers that fail and return would disagree on the best score"
     require(not (rules.patience and config.is_elastic), "evaluation.patience", rules.patience, problem, "leave it out")
-
-
-def _check_model(config: Config, dataset: "Dataset", launcher: Rules, steps_per_epoch: int) -> None:
-    from distsgd.runner.network import needs_two_samples, try_network
-
-    model, name = config.model, "=".join(choice_of(config, "model"))
-    if config.fine_tunes:
-        model = fine_tuning.fetch(config, dataset)
-    if config.dry_run and model.get("weights") and model["_target_"].startswith("torchvision."):
-        notes[f"model.weights={model['weights']}: without dry_run, it is downloaded unless it is there"] = None
-        model = model | {"weights": None}
-    trial = try_network(model, dataset.shape, dataset.classes, (name, "=".join(choice_of(config, "dataset"))))
-    if trial.keeps_state and config.problem.batched:
-        problem = f"{name} has BatchNorm or dropout, which need a separate state for each worker"
-        raise ConfigError("problem.batched", True, problem, "leave it out, or choose mlp or lenet")
-    if trial.moves_parameters and config.problem.batched:
-        problem = f"{name} moves its parameters in its forward pass, which a batched pass cannot do"
-        raise ConfigError("problem.batched", True, problem, "leave it out")
-    one_at_a_time = config.batch_size == config.problem.accumulate
-    if one_at_a_time and trial.keeps_state and needs_two_samples(model, dataset.shape, dataset.classes):
-        problem = f"{name} has BatchNorm layers that cannot train on one sample at a time"
-        raise ConfigError("batch_size", config.batch_size, problem, f"use batch_size={2 * config.batch_size} or more")
-    launcher.check_model(config, trial)
-    if trial.has_own_loss:
-        remedy = "for further terms, add them to the result of `self.loss_function(logits, labels, ...)`"
-        notes[f"{name}: its own loss is NOT used, only the cross-entropy of its logits; {remedy}"] = None
-    data_fingerprint.record_model(config, trial, dataset)
-    speedups.choose(config, model, dataset, iterations(config, steps_per_epoch))

@@ -2,7 +2,6 @@
 
 import inspect
 from collections.abc import Iterator, Mapping
-from typing import cast
 
 import torch
 from torch import Tensor
@@ -17,13 +16,16 @@ from distsgd.runner.errors import require
 from distsgd.runner.identity import chosen
 from distsgd.runner.randomness import kept_generators, seed_generators
 from distsgd.runner.schema import Config
+from distsgd.runner.users_errors import refusing
 
 
 def sampler_of(config: Config, labels: Tensor, kept: Tensor | None = None) -> Sampler:
     """Return the sampler for a training set with these labels, or for only its samples with the numbers `kept`."""
     given = {"seed": config.seed, "ranks": config.ranks, "batch_size": config.batch_size}
     if not _is_split(config):
-        sampler = cast("Sampler", build(config.sampling, "sampling", labels if kept is None else labels[kept], **given))
+        with kept_generators(), refusing("sampling", chosen(config, "sampling"), "fails"):
+            seed_generators(config.seed, "split")
+            sampler: Sampler = build(config.sampling, "sampling", labels if kept is None else labels[kept], **given)
         return sampler if kept is None else Renumbered(sampler, kept)
     shards = _shards(config, labels)
     if kept is None:
@@ -63,7 +65,7 @@ def _shards(config: Config, labels: Tensor) -> list[Tensor]:
     require(own is None or (type(own) is int and own >= 0), "sampling.seed", own, "must be 0 or more, or null")
     seed = config.seed if own is None else own
     arguments = {"workers": config.workers} | ({"seed": seed} if "seed" in parameters else {})
-    with kept_generators():
+    with kept_generators(), refusing("sampling", name, "fails"):
         seed_generators(seed, "split")  # every process must get the same split, whatever it draws from
         returned = build(node, "sampling", labels.cpu().numpy().copy(), **arguments)
     return checked_shards(returned, config.workers, len(labels), name)

@@ -41,7 +41,7 @@ def choose(config: Config, model: Node, dataset: "Dataset", steps: int) -> None:
         return
     from distsgd.runner.network import profile
 
-    found = profile(json.dumps(model), dataset.shape, dataset.classes)
+    found = profile(json.dumps(model), dataset.shape, dataset.classes, "token_rows" in config.corrections)
     is_usable = found.takes_bfloat16 or config.precision != "bfloat16"
     require(is_usable, "precision", "bfloat16", "the model fails under torch.autocast", "use tf32 or float32")
     if config.device == "cpu":

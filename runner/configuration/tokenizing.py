@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from distsgd.runner import hub
+from distsgd.runner.configuration.launcher_rules import local_ranks
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.schema import Config
@@ -43,6 +44,10 @@ def prepare(config: Config, longest: int | None = None) -> None:
     if origin:
         longest = origin.longest
         dataset["tokenizer"] = dataset.get("tokenizer") or _tokenizer_of(origin)
+    if found:  # each process reads the text itself, unless its tokens are cached
+        is_cached = dataset.get("tokenizer") or dataset.get("vocabulary")
+        processes = 1 if is_cached or config.launcher.simulated or config.launcher.on_slurm else local_ranks(config)
+        _check_size(dataset["root"], (*found.train, *found.held_out), processes, state_of_files(config))
     if not dataset.get("tokenizer"):
         return
     if origin or config.fine_tunes:
@@ -52,7 +57,7 @@ def prepare(config: Config, longest: int | None = None) -> None:
             dataset["tokenizer"] = str(path.parent)
     if found and dataset.get("format") is None and dataset.get("column"):
         status = found.train[0].stat()
-        if _holds_chats(found.train[0].absolute(), dataset["column"], status.st_size, status.st_mtime_ns):
+        if _holds_chats(found.train[0].absolute(), dataset["column"], status.st_size, status.st_ctime_ns):
             dataset["format"] = "chat"
     if dataset.get("format") == "chat" and "dataset.length" not in config.typed and dataset["length"] == LENGTH:
         dataset["length"] = min(CHAT_LENGTH, longest or CHAT_LENGTH)
@@ -64,6 +69,13 @@ def state_of_files(config: Config) -> str:
 
     is_text = config.dataset.get("_target_") == TEXT and config.dataset.get("root")
     return json.dumps(stamps(files(config.dataset["root"]))) if is_text else ""
+
+
+@lru_cache(maxsize=16)  # the runs of a sweep share their data, which by then take memory
+def _check_size(root: str, paths: tuple[Path, ...], processes: int, state: str) -> None:
+    from distsgd.runner.data import corpus_size
+
+    corpus_size.check(root, paths, processes)
 
 
 @lru_cache(maxsize=4)  # the runs of a sweep share their data

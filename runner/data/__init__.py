@@ -3,10 +3,11 @@
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from distsgd.core.conf.build import build
+from distsgd.core.conf.build import build, locate
 from distsgd.runner.data.files import default_loaders, downloads, found_whole
 from distsgd.runner.errors import require
 from distsgd.runner.randomness import kept_generators, seed_generators
+from distsgd.runner.users_errors import refusing
 
 if TYPE_CHECKING:
     from distsgd.runner.data.dataset import Dataset
@@ -31,7 +32,8 @@ def prepare(node: Mapping[str, Any], *, dry_run: bool = False) -> "Dataset":
         node = {**node, "download": False}  # a user's dataset knows nothing of dry runs
     token = downloads.set(not dry_run)
     try:
-        with kept_generators():
+        with kept_generators(), refusing("dataset._target_", node["_target_"], "fails"):
+            locate(node["_target_"], "dataset")  # its module may seed the generators when it is imported
             seed_generators(0, "data")  # a user's code then draws the same random numbers in every process
             dataset: Dataset = build(node, "dataset")
     finally:
@@ -39,6 +41,9 @@ def prepare(node: Mapping[str, Any], *, dry_run: bool = False) -> "Dataset":
     is_dataset = all(hasattr(dataset, name) for name in ("batches", "test_batches", "to"))
     remedy = f"have it return {BUILT_IN}dataset.InMemory((images, labels), (test_images, test_labels), classes=...)"
     require(is_dataset, "dataset._target_", node["_target_"], f"makes a {type(dataset).__name__}", remedy)
+    for name in ("shape", "classes", "train_size", "test_size", "train_labels"):
+        has_it = hasattr(type(dataset), name) or hasattr(dataset, name)
+        require(has_it, "dataset._target_", node["_target_"], f"has no `{name}`", "add it: see distsgd.Dataset")
     return dataset
 
 

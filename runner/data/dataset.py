@@ -4,12 +4,13 @@ import copy
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Protocol, Self
+from typing import Any, Protocol, Self
 
 import numpy as np
 import torch
 from torch import Tensor
 
+from distsgd.runner.data import arrays
 from distsgd.runner.data.augmentation import crop_and_flip
 from distsgd.runner.data.fingerprint import of_tensors
 from distsgd.runner.data.sampling import Sampler
@@ -90,12 +91,25 @@ class Normalisation:
         return pixels.to(self.scale.dtype, copy=True).mul_(self.scale).add_(self.shift)
 
 
+class _AsTokens:
+    """Takes the place of a `Normalisation` for a model that looks the values of a row up in an embedding."""
+
+    def to(self, device: str | torch.device | None, dtype: torch.dtype | None) -> Self:
+        return self
+
+    def __call__(self, rows: Tensor) -> Tensor:
+        return rows.flatten(1).to(torch.int64, copy=True)
+
+
 class InMemory:
     """A dataset of images or table rows in memory. The model gets (value / white - mean) / std.
 
     Args:
-        train, test: images (N, C, H, W) or a table (N, F) of any dtype, and integer labels (N,); tensors or arrays.
-            The model gets a row of a table as an image (F, 1, 1), so each column is a channel.
+        train, test: images (N, C, H, W) or a table (N, F) of any dtype, and labels (N,); tensors, arrays or pandas'.
+            Labels are numbers from 0, texts, or one-hot rows.
+            The model gets a row of a table as an image (F, 1, 1), so each column is a channel. But if it looks whole
+            numbers up in an embedding, and no mean or std is given, it gets them unchanged, as (B, F) int64.
+        channels_last: whether the images are (N, H, W, C). By default their shape decides.
         white: the value that is scaled to 1. By default it is 255 or 1, whichever fits `mean` and `std`.
         mean, std: the statistics of value / white, per channel. By default they are computed from the training set.
         crop_padding: pad training images with this many black pixels on each side, then crop them at random.
@@ -105,10 +119,11 @@ class InMemory:
 
     def __init__(
         self,
-        train: Batch,
-        test: Batch,
+        train: tuple[Any, Any],
+        test: tuple[Any, Any],
         *,
         classes: int,
+        channels_last: bool | None = None,
         white: float | None = None,
         mean: Sequence[float] | None = None,
         std: Sequence[float] | None = None,
@@ -116,9 +131,12 @@ class InMemory:
         flip: bool = False,
         fingerprint: Callable[[], str | None] | None = None,
     ) -> None:
-        self._train, self._test = _checked(train, "training", classes), _checked(test, "test", classes)
+        given = arrays.converted(train, test, classes, channels_last)
+        self._train, self._test = given.train, given.test
+        if given.class_names:
+            self.class_names = given.class_names
         self.classes, self.crop_padding, self.flip, self._identify = classes, crop_padding, flip, fingerprint
-        images, is_table = self._train[0], np.ndim(train[0]) == 2
+        images, is_table = self._train[0], given.is_table
         self.shape = tuple(images.shape[1:])
         require(images.numel(), "dataset", ..., f"the training set is empty: its shape is {tuple(np.shape(train[0]))}")
         channels, test_channels = images.shape[1], self._test[0].shape[1]
@@ -129,9 +147,11 @@ class InMemory:
         if is_table or white is None or mean is None or std is None:
             check_finite(images, "training")
             check_finite(self._test[0], "test")
-        white, mean, std, self.corrections = scale_of(images, white, mean, std, is_table)
+        self.may_hold_tokens = is_table and not images.is_floating_point() and mean is None and std is None
+        white, mean, std, corrections = scale_of(images, white, mean, std, is_table)
+        self.corrections = (*corrections, "channels_last") if given.was_transposed else corrections
         self.statistics = mean, std
-        self._normalise = Normalisation(white, mean, std).to(None, torch.float32)
+        self._normalise: Normalisation | _AsTokens = Normalisation(white, mean, std).to(None, torch.float32)
 
     @property
     def train_size(self) -> int:
@@ -167,6 +187,16 @@ class InMemory:
         other.flip = False
         return other
 
+    def as_tokens(self) -> Self:
+        """Return the same table, but its batches are the unchanged rows, (B, F) int64."""
+        other = copy.copy(self)
+        other._normalise = _AsTokens()
+        return other
+
+    def leaked(self) -> int:
+        """Count the test samples that are training samples too. Return 0 if chance explains that many."""
+        return arrays.leaked(self._train, self._test) if self._test[0].shape[1:] == self.shape else 0
+
     def train_batch(self, indices: Tensor, *, seed: int, epoch: int) -> Batch:
         """Return the samples at `indices` (B,). Their augmentation does not depend on the batch or the worker."""
         images, labels = self._train
@@ -187,21 +217,6 @@ class InMemory:
     def test_batches(self, batch_size: int, part: int = 0, parts: int = 1) -> Iterator[Batch]:
         for indices in batch_ranges(self.test_size, batch_size, part, parts):
             yield self.test_batch(slice(indices.start, indices.stop))
-
-
-def _checked(samples: Batch, part: str, classes: int) -> Batch:
-    images, labels = map(torch.as_tensor, samples)
-    form = f"{tuple(labels.shape)} {str(labels.dtype).removeprefix('torch.')}"
-    if images.dim() not in (2, 4):
-        problem = f"images have the shape {tuple(images.shape)}, and must have (N, C, H, W), or (N, F) for a table"
-    elif labels.shape != (len(images),) or labels.is_floating_point():
-        problem = f"labels are {form}, and must be ({len(images)},) int64, one for each image"
-    elif len(labels) and not 0 <= labels.min() <= labels.max() < classes:
-        problem = f"labels lie between {labels.min()} and {labels.max()}, and must lie between 0 and {classes - 1}"
-        problem += f" for classes={classes}"
-    else:
-        return images[:, :, None, None] if images.dim() == 2 else images, labels.long()
-    raise ConfigError("dataset", ..., f"{part} {problem}")
 
 
 class ByIndex(Protocol):

@@ -1,18 +1,16 @@
 """Read the documents in a file of plain text, JSON, CSV or parquet, compressed or not."""
 
-import bz2
-import gzip
-import lzma
+import io
 import re
 import shlex
-import zlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from distsgd.core.text import decoded
-from distsgd.runner.data import records
+from distsgd.runner.data import corpus_size, records
+from distsgd.runner.data.corpus_size import PACKED, UNPACKING_ERRORS, ZSTD
 from distsgd.runner.data.files import bad_file
 from distsgd.runner.data.records import Reading
 from distsgd.runner.data.text_files import unpacked_name
@@ -21,12 +19,6 @@ from distsgd.runner.errors import ConfigError, DataError
 JSON = (".json", ".jsonl", ".ndjson")
 TABLES = (".csv", ".tsv")
 MARKS = ("<|endoftext|>", "<|end_of_text|>", "</s>")
-PACKED: dict[bytes, Callable[[bytes], bytes]] = {
-    b"\x1f\x8b": gzip.decompress,  # dictzip's files too
-    b"BZh": bz2.decompress,
-    b"\xfd7zXZ\0": lzma.decompress,
-}
-ZSTD = (b"\x28\xb5\x2f\xfd", b"\x50\x2a\x4d\x18")  # pzstd writes the second
 UNREADABLE = {  # the first bytes of a file -> what it is and how to convert it
     rb"PK\x03\x04": "a zip archive; unpack it with `unzip {}`",
     rb"(?s).{257}ustar(\0|  \0)": "a tar archive; unpack it with `tar -xf {}`",
@@ -125,12 +117,15 @@ def decompressed(path: Path) -> bytes:
     quoted = shlex.quote(str(path))
     try:
         data = path.read_bytes()
-        data = next((unpack(data) for begin, unpack in PACKED.items() if data.startswith(begin)), data)
-    except (OSError, EOFError, ValueError, lzma.LZMAError, zlib.error) as error:
+        if unpack := next((unpack for begin, unpack in PACKED.items() if data.startswith(begin)), None):
+            data = corpus_size.unpacked(unpack(io.BytesIO(data)), path)
+    except DataError:
+        raise
+    except UNPACKING_ERRORS as error:
         raise bad_file(path, f"cannot be read ({error})") from error
     if data.startswith(ZSTD):
         with _pyarrow(path, "zstd", f"unpack it with `zstd -d --long=31 {quoted}`") as pyarrow:
-            data = pyarrow.CompressedInputStream(pyarrow.BufferReader(data), "zstd").read()
+            data = corpus_size.unpacked(pyarrow.CompressedInputStream(pyarrow.BufferReader(data), "zstd"), path)
     for begin, what in UNREADABLE.items():
         if re.match(begin, data):
             advice = ZIPPED.get(path.suffix.lower(), what).format(quoted)
@@ -148,6 +143,8 @@ def _pyarrow(path: Path, kind: str, otherwise: str) -> Iterator[Any]:
         raise bad_file(path, f"is a {kind} file, which needs pyarrow", remedy) from error
     try:
         yield pyarrow
+    except MemoryError:  # pyarrow's is an ArrowException too
+        raise corpus_size.too_large([path]) from None
     except (OSError, pyarrow.ArrowException) as error:
         remedy = f"download it again, or {otherwise}"
         raise bad_file(path, f"is a {kind} file that cannot be read ({error})", remedy) from error

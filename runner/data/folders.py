@@ -3,6 +3,7 @@
 import hashlib
 import os
 import re
+from collections import defaultdict
 from difflib import get_close_matches
 from pathlib import Path
 from typing import NamedTuple
@@ -55,23 +56,87 @@ class Listing(NamedTuple):
         size = len(self.train.labels)
         return self.train.path(number) if number < size else self.val.path(number - size)
 
+    @property
+    def size(self) -> int:
+        return len(self.train.labels) + len(self.val.labels)
+
+    def paths(self) -> list[str]:
+        """Return the paths of all images, in the order of `path`."""
+        parts = ((each.folders, each.folder.tolist(), each.names.tolist()) for each in (self.train, self.val))
+        return [
+            f"{folders[at]}/{os.fsdecode(name)}" for folders, *rows in parts for at, name in zip(*rows, strict=True)
+        ]
+
     def holding_out(self, held: np.ndarray | None) -> "Listing":
         """Make the training images in the mask `held` the validation images. None changes nothing."""
         return self if held is None else Listing(self.classes, self.train.where(~held), self.train.where(held))
 
     def some(self, most: int) -> list[str]:
         """Return the paths of up to `most` evenly spaced images."""
-        size = len(self.train.labels) + len(self.val.labels)
-        return [self.path(number) for number in np.linspace(0, size - 1, min(size, most)).astype(int).tolist()]
+        return [self.path(at) for at in np.linspace(0, self.size - 1, min(self.size, most)).astype(int).tolist()]
 
 
-def listed(root: Path, held_out: float | None = None) -> Listing:
+def listed(root: Path, held_out: float | None = None, class_folders: str | None = None) -> Listing:
     """List the images without opening them. The key of a `DataError` is the file or folder at fault.
 
     Class folders may have subfolders. If they are directly in `root`, the share `held_out` of each is for validation.
     """
-    listing = unsplit(root, held_out)
+    listing, _ = with_classes(unsplit(root, held_out), root, class_folders)
     return listing.holding_out(held_images(root, listing, held_out))
+
+
+def with_classes(listing: Listing, root: Path, class_folders: str | None) -> tuple[Listing, np.ndarray]:
+    """Label the images by the chosen folders. Return their listing, and the number that each had before.
+
+    Without a choice, the outer folders are the classes, unless they have the same inner ones.
+    """
+    if class_folders == "outer":
+        return listing, np.arange(listing.size)
+    train, val = _inner_names(listing, root)
+    if class_folders is None:
+        _refuse_shared(listing, train, root)
+        return listing, np.arange(listing.size)
+    classes = sorted(known := {*train} - {""})
+    parts, orders = [], []
+    for images, names, start in ((listing.train, train, 0), (listing.val, val, len(listing.train.labels))):
+        if strays := [images.folders[at] for at in np.unique(images.folder) if names[at] not in known]:
+            remedy = "move them into one, or leave dataset.class_folders out"
+            raise DataError(strays[0], ..., "has images that are in no inner folder of the training classes", remedy)
+        labels = np.searchsorted(classes, names).astype(np.int64)[images.folder]
+        order = np.argsort(labels, kind="stable")
+        parts.append(Images(images.folders, images.folder, images.names, labels).where(order))
+        orders.append(start + order)
+    return Listing(classes, *parts), np.concatenate(orders)
+
+
+def _inner_names(listing: Listing, root: Path) -> tuple[list[str], list[str]]:
+    """Name each folder of training and of validation images by its inner folder, or by "" if it lies in none.
+
+    A level with only one name is skipped, as in <site>/images/<class>/.
+    """
+    start = 2 if len(listing.val.labels) else 1  # train/<site>/ or <site>/
+    train, val = (
+        [normalize("NFC", os.path.relpath(root / folder, root)).split("/")[start:] for folder in part.folders]
+        for part in (listing.train, listing.val)
+    )
+    levels = range(max(map(len, train)))
+    level = next((at for at in levels if len({each[at] for each in train if each[at:]}) > 1), len(levels))
+    return ["".join(each[level : level + 1]) for each in train], ["".join(each[level : level + 1]) for each in val]
+
+
+def _refuse_shared(listing: Listing, names: list[str], root: Path) -> None:
+    outer: dict[str, set[int]] = defaultdict(set)
+    folders, first, counts = np.unique(listing.train.folder, return_index=True, return_counts=True)
+    for folder, label in zip(folders.tolist(), listing.train.labels[first].tolist(), strict=True):
+        outer[names[folder]].add(label)
+    shared = {name for name, labels in outer.items() if name and len(labels) > 1}
+    if 4 * sum(count for at, count in zip(folders, counts, strict=True) if names[at] in shared) > counts.sum():
+        sites, inner = (", ".join(each[:3]) + ", ..." * (len(each) > 3) for each in (listing.classes, sorted(shared)))
+        problem = f"has folders ({sites}) with the same folders inside ({inner}), and either could be the classes"
+        remedy = (
+            "add dataset.class_folders=inner for <site>/<class>/, or dataset.class_folders=outer for <class>/<any>/"
+        )
+        raise DataError(root, ..., problem, remedy)
 
 
 def unsplit(root: Path, held_out: float | None = None) -> Listing:

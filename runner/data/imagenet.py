@@ -18,8 +18,8 @@ from distsgd.runner.data.boxes import BoxCutter, Boxes, longest_side
 from distsgd.runner.data.cropping import Crops, Files, Store
 from distsgd.runner.data.dataset import Batch, Batches, Normalisation, batch_ranges
 from distsgd.runner.data.files import base, default_loaders, found_whole, note
-from distsgd.runner.data.fingerprint import examined, of_listing
-from distsgd.runner.data.folders import Listing, held_images, listed
+from distsgd.runner.data.fingerprint import completed, examined, of_listing
+from distsgd.runner.data.folders import Listing, held_images, listed, with_classes
 from distsgd.runner.data.loading import Pixels, Reader, Readers, Source, Stream
 from distsgd.runner.data.packed import Pack, Part, is_packed
 from distsgd.runner.data.sampling import QueuedBatches, Sampler
@@ -38,6 +38,7 @@ def imagenet(
     loader_processes: int | None = None,
     held_out: float | None = None,
     reader: str = "auto",
+    class_folders: str | None = None,
 ) -> "ImageFolders":
     """List the images in a folder or a packed file. conf/dataset/imagenet.yaml explains the arguments.
 
@@ -49,6 +50,8 @@ def imagenet(
     require((loader_processes or 0) >= 0, "dataset.loader_processes", loader_processes, "must be 0 or more")
     require(held_out is None or 0 < held_out < 1, "dataset.held_out", held_out, "must be between 0 and 1, such as 0.1")
     require(reader in ("auto", "cpu", "pillow"), "dataset.reader", reader, "must be auto, cpu or pillow")
+    is_known = class_folders in (None, "outer", "inner")
+    require(is_known, "dataset.class_folders", class_folders, "must be outer, inner or null")
     if resize >= 2 * crop:
         note(
             f"dataset.crop={crop}: test images are resized to {resize} pixels, and the model sees only the central "
@@ -64,6 +67,7 @@ def imagenet(
             loader_processes=loader_processes,
             held_out=held_out,
             reader=reader,
+            class_folders=class_folders,
         )
     except DataError as error:
         path = error.key if root is None else error.key.removeprefix(f"{folder}/")
@@ -85,16 +89,17 @@ class ImageFolders:
         loader_processes: int | None,
         held_out: float | None = None,
         reader: str = "auto",
+        class_folders: str | None = None,
     ) -> None:
         self._pack = Pack(folder) if is_packed(folder) else None
         if self._pack is None:
-            self._listing = listed(folder, held_out)
+            self._listing = listed(folder, held_out, class_folders)
             stores: Sequence[Store] = Files(self._listing.train), Files(self._listing.val)
         else:
             require(reader != "pillow", "dataset.reader", reader, "cannot read a packed file", "leave it out")
             if not found_whole.get():
                 packing.check(self._pack, resize)
-            self._listing, stores = _split(self._pack, held_out)
+            self._listing, stores = _split(self._pack, held_out, class_folders)
         self.classes, self.shape, self._device = len(self._listing.classes), (3, crop, crop), torch.device("cpu")
         sources: dict[str, Reader]
         if reader == "pillow":
@@ -114,7 +119,7 @@ class ImageFolders:
     def _is_small(self) -> bool:
         if self._pack is not None:
             return self._pack.count <= SMALL_IMAGES and bool(self._pack.offsets[-1] <= SMALL_BYTES)
-        count, paths = len(self._listing.train.labels) + len(self._listing.val.labels), self._listing.some(100)
+        count, paths = self._listing.size, self._listing.some(100)
         sizes = (Path(path).stat().st_size for path in paths if os.access(path, os.R_OK))
         return count <= SMALL_IMAGES and sum(sizes) / len(paths) * count <= SMALL_BYTES
 
@@ -135,7 +140,7 @@ class ImageFolders:
         return torch.tensor(self._listing.train.labels)
 
     def fingerprint(self) -> str:
-        """Hash the names and classes of all images and the content of some. Refuse damaged images among those."""
+        """Hash the names, the classes and the content of all images. Refuse damaged images among a sample."""
         return self._examined[0]
 
     @cached_property
@@ -147,7 +152,10 @@ class ImageFolders:
     def _examined(self) -> tuple[str, bool]:
         """The fingerprint, and whether its sample has transparent images."""
         if self._pack is not None:
-            return of_listing(self._listing, self._pack.contents()), self._pack.has_transparent_files()
+            found = of_listing(self._listing, self._pack.contents())
+            if len(self._pack.sample()) < self._pack.count:
+                found = completed(found, self._pack.checksums())
+            return found, self._pack.has_transparent_files()
         fingerprint, findings = examined(self._listing)
         return fingerprint, findings.transparent
 
@@ -171,6 +179,12 @@ class ImageFolders:
     def without_augmentation(self) -> Self:
         other = copy.copy(self)
         other._training = "plain"
+        return other
+
+    def without_loaders(self) -> Self:
+        """Return the same dataset, but it starts no processes. That is faster for a few images."""
+        other = copy.copy(self)
+        other._readers = Readers(self._readers.sources, self._readers.image_bytes, processes=0)
         return other
 
     def batches(self, sampler: Sampler, rank: int, seed: int) -> Batches:
@@ -197,11 +211,12 @@ class ImageFolders:
         return self._normalise(images), on_device(labels, self._device)
 
 
-def _split(pack: Pack, held_out: float | None) -> tuple[Listing, Sequence[Store]]:
+def _split(pack: Pack, held_out: float | None, class_folders: str | None) -> tuple[Listing, Sequence[Store]]:
     """Return the listing and the training and validation images of a packed file. The split is that of its folder."""
-    held = held_images(pack.path, pack.listing, held_out)
-    is_val = np.arange(pack.count) >= len(pack.listing.train.labels) if held is None else held
-    return pack.listing.holding_out(held), [Part(pack, np.flatnonzero(mask)) for mask in (~is_val, is_val)]
+    listing, numbers = with_classes(pack.listing, pack.path, class_folders)
+    held = held_images(pack.path, listing, held_out)
+    is_val = np.arange(pack.count) >= len(listing.train.labels) if held is None else held
+    return listing.holding_out(held), [Part(pack, numbers[mask]) for mask in (~is_val, is_val)]
 
 
 def _with_pillow(listing: Listing, crop: int, resize: int, augment: bool) -> dict[str, Reader]:

@@ -28,9 +28,10 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from distsgd.runner.data import decoding, pictures
-from distsgd.runner.data.fingerprint import MOST_FILES
+from distsgd.runner.data.fingerprint import MOST_FILES, of_content
 from distsgd.runner.data.folders import Images, Listing
 from distsgd.runner.errors import DataError
+from distsgd.runner.hashes import remembered
 
 ENDING, UNFINISHED = ".packed", ".unfinished"
 MAGIC, VERSION = b"distsgd images\r\n", 1
@@ -141,6 +142,14 @@ class Pack:
     def contents(self) -> list[object]:
         """Describe the images for a fingerprint: how they were packed, and the checksums of a sample."""
         return [self.size, self.decoded, [self.record(number).checksum for number in self.sample()]]
+
+    def checksums(self) -> str:
+        """Hash the checksums of all images."""
+
+        def read() -> str:
+            return of_content([self.record(number).checksum for number in range(self.count)])
+
+        return remembered("checksums", [self.path], read)
 
     @property
     def findings(self) -> pictures.Findings | None:

@@ -23,10 +23,11 @@ from PIL import Image
 from distsgd.core.resources import cores
 from distsgd.runner.data import complaints, decoding, packed, pictures
 from distsgd.runner.data.files import bad_file, note
-from distsgd.runner.data.fingerprint import MOST_FILES, READERS
+from distsgd.runner.data.fingerprint import MOST_FILES
 from distsgd.runner.data.folders import Listing, unsplit
 from distsgd.runner.data.packed import HEADER, MAGIC, RECORD, VERSION, Pack, Record
 from distsgd.runner.errors import DataError
+from distsgd.runner.hashes import READERS, remembered
 from distsgd.runner.machine.locks import lock
 
 QUALITY = 90  # of the JPEGs that are written
@@ -184,12 +185,8 @@ def _as_one(errors: list[DataError]) -> DataError:
 
 
 def check(pack: Pack, resize: int) -> None:
-    """Refuse a packed file that is damaged, too small for `resize`, or out of date.
-
-    This compares all names with the folder, if that is still there, but the content of only a sample.
-    """
-    numbers = pack.sample()
-    deque(_in_order(pack.content, numbers, READERS), maxlen=0)  # this verifies their checksums
+    """Refuse a packed file that is damaged, too small for `resize`, or out of date."""
+    deque(_in_order(pack.content, pack.sample(), READERS), maxlen=0)  # this verifies their checksums
     if resize > pack.size and pack.has_scaled_images():
         problem = f"has images that were scaled down to {pack.size} pixels, less than dataset.resize={resize}"
         raise DataError(pack.path, ..., problem, f"set dataset.resize={pack.size}, or run `{pack.command(resize)}`")
@@ -203,16 +200,26 @@ def check(pack: Pack, resize: int) -> None:
         note(f"{pack.path} is used without comparing it with its folder, because {error.key} {error.problem}")
         return
 
-    def changed(number: int) -> str | None:
-        path = listing.path(number)
-        return None if _is_from(pack.record(number), path, pack.folder) else f"{path} has changed"
-
-    changes = filter(None, _in_order(changed, numbers, READERS))
-    if difference := _difference(pack, listing, pack.folder) or next(changes, None):
+    if difference := _difference(pack, listing, pack.folder) or _first_change(pack, listing.paths()):
         remedy = f"run `{pack.command()}`, or rename the folder to use the file as it is"
         raise DataError(pack.path, ..., f"is out of date ({difference})", remedy)
     if pack.findings is None:
         _examine_originals(pack, listing)
+
+
+def _first_change(pack: Pack, paths: list[str]) -> str:
+    """Name the first image that differs from its packed copy."""
+
+    def changed(number: int) -> str:
+        return "" if _is_from(pack.record(number), paths[number], pack.folder) else f"{paths[number]} has changed"
+
+    def search() -> str:
+        return next(filter(None, _in_order(changed, range(pack.count), READERS)), "")
+
+    try:
+        return remembered("first change", [pack.path, *paths], search)
+    except OSError as error:
+        return f"{error.filename} has changed"
 
 
 def _examine_originals(pack: Pack, listing: Listing) -> None:
@@ -226,7 +233,7 @@ def _examine_originals(pack: Pack, listing: Listing) -> None:
 
 def _difference(pack: Pack, listing: Listing, folder: Path) -> str | None:
     """Say how the names and labels of the packed images differ from those in the folder."""
-    count = len(listing.train.labels) + len(listing.val.labels)
+    count = listing.size
     if count != pack.count:
         return f"it has {pack.count:,} images, and {folder} has {count:,}"
     is_same = pack.listing.classes == listing.classes and all(

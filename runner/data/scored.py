@@ -73,11 +73,11 @@ class Scored:
             return
         if hasattr(type(dataset), "without_augmentation"):  # a wrapper may only forward the attribute
             dataset = dataset.without_augmentation()  # type: ignore[attr-defined]
-        with closing(dataset.batches(_Listed(listed), 0, 0)) as batches:
+        with closing(dataset.batches(Listed(listed), 0, 0)) as batches:
             yield from map(batches, range(len(listed)))
 
 
-class _Listed(Sampler):
+class Listed(Sampler):
     """A sampler of given batches, for a single rank."""
 
     def __init__(self, batches: list[Tensor]) -> None:

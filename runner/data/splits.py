@@ -4,6 +4,7 @@
 """
 
 import math
+import re
 from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any
@@ -106,21 +107,35 @@ class WorkerShards(Sampler):
 def checked_shards(returned: Any, workers: int, size: int, name: str) -> list[Tensor]:
     """Return the shards of a split as tensors. It may return a list of them, or a dict by worker."""
 
-    def refuse(problem: str) -> ConfigError:
-        return ConfigError("sampling", name, problem, f"return {workers} lists of numbers from 0 to {size - 1}")
+    def refuse(problem: str, otherwise: str = "") -> ConfigError:
+        remedy = f"return {workers} lists of numbers from 0 to {size - 1}, the positions in the training set"
+        return ConfigError("sampling", name, problem, remedy + otherwise)
 
     try:
-        listed = [returned[key] for key in sorted(returned)] if isinstance(returned, Mapping) else returned
+        returned = returned.item() if getattr(returned, "ndim", None) == 0 else returned  # numpy.save of a dict
+        listed = (
+            [returned[key] for key in sorted(returned, key=_by_number)] if isinstance(returned, Mapping) else returned
+        )
         shards = [np.array(sorted(each) if isinstance(each, set) else each) for each in listed]
     except (TypeError, ValueError):
         raise refuse(f"returns a {type(returned).__name__}, which holds no lists of samples") from None
     if len(shards) != workers:
-        raise refuse(f"returns {len(shards)} shards for {workers} workers")
+        raise refuse(
+            f"returns {len(shards)} shards for {workers} workers", f", or set nodes to get {len(shards)} workers"
+        )
     for worker, shard in enumerate(shards):
         if not shard.size:
             raise refuse(f"gives worker {worker} no samples")
-        if shard.ndim != 1 or shard.dtype.kind not in "iu":
+        is_whole = shard.dtype.kind in "iu" or (shard.dtype.kind == "f" and (shard == shard.round()).all())
+        if shard.ndim != 1 or not is_whole:
             raise refuse(f"gives worker {worker} an array of {shard.dtype} with the shape {shard.shape}")
         if not 0 <= shard.min() <= shard.max() < size:
             raise refuse(f"gives worker {worker} samples from {shard.min()} to {shard.max()}")
     return [torch.from_numpy(shard.astype(np.int64)) for shard in shards]
+
+
+def _by_number(key: object) -> Any:
+    """Sort "client_2" before "client_10". The keys of a saved split are texts, also if they were numbers."""
+    if not isinstance(key, str):
+        return key
+    return [int(part) if at % 2 else part for at, part in enumerate(re.split("([0-9]+)", key))]

@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from distsgd.runner.data import byte_pairs, chat_encoding, model_tokenizer, token_files
+from distsgd.runner.data import byte_pairs, chat_encoding, corpus_size, model_tokenizer, token_files
 from distsgd.runner.data.chats import Chats
 from distsgd.runner.data.documents import documents
 from distsgd.runner.data.files import note
@@ -87,14 +87,18 @@ def text(
             train, test = train.cut(_end_of_training(len(train), held_out))
         if test_samples is None and evaluated_samples is None and len(test) > token_files.MOST_EVALUATED + length:
             sizes["test_samples"] = token_files.MOST_EVALUATED // length
-        data = Tokens(train, test, classes=classes, corrections=[*found.corrections, *corrections], **sizes)
+        paths, applied = [*found.train, *found.held_out], [*found.corrections, *corrections]
+        data = Tokens(train, test, classes=classes, files=paths, corrections=applied, **sizes)
         return _announced(data, test, most=token_files.MOST_EVALUATED)
     if token_bits is not None:
         raise ConfigError("dataset.token_bits", token_bits, f"{root} has no token files (*.bin, *.npy)", "leave it out")
     reading = Reading(column or "", has_separators=marks != "text")
 
     def read_files(paths: list[Path]) -> Bytes:
-        tokens = encode(each for path in paths for each in documents(path, reading))
+        try:
+            tokens = encode(each for path in paths for each in documents(path, reading))
+        except MemoryError:
+            raise corpus_size.too_large(paths) from None
         if not len(tokens):
             others = f", nor do the {len(paths) - 1} files after it" if paths[1:] else ""
             raise ConfigError("dataset.root", root, f"{paths[0]} contains no text{others}")

@@ -93,8 +93,8 @@ def split(found: list[Path], *, by_name: bool = True) -> Split:
 
 
 def stamps(paths: list[Path]) -> list[tuple[str, int, int]]:
-    """Return what tells a cache that one of the files has changed."""
-    return [(str(path.absolute()), status.st_size, status.st_mtime_ns) for path in paths for status in [path.stat()]]
+    """Return what tells a cache that one of the files has changed. `cp -p` keeps a file's mtime, but not its ctime."""
+    return [(str(path.absolute()), status.st_size, status.st_ctime_ns) for path in paths for status in [path.stat()]]
 
 
 def unpacked_name(path: Path) -> Path:

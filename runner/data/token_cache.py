@@ -2,7 +2,6 @@
 
 import hashlib
 import json
-import os
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -13,6 +12,7 @@ import numpy as np
 
 from distsgd.runner.data.files import found_whole, note
 from distsgd.runner.errors import DataError
+from distsgd.runner.hashes import cache_folder
 
 ARRAYS = ("train.npy", "test.npy", "documents.npy")
 
@@ -25,9 +25,8 @@ class Encoded(NamedTuple):
 
 def cached(key: str, encode: Callable[[], Encoded], names: Sequence[str] = ARRAYS) -> Encoded:
     """Return the entry with this key. If it is missing or damaged, call `encode` to make it."""
-    base = os.environ.get("DISTSGD_CACHE") or Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache", "distsgd")
-    with _writing(Path(base)):
-        folder = Path(base).expanduser() / "tokens" / key
+    with _writing(cache_folder()):
+        folder = cache_folder().expanduser() / "tokens" / key
     with suppress(OSError, ValueError, EOFError, KeyError, TypeError, RecursionError):
         return _read_entry(folder, names)
     with _writing(folder.parent):  # fail before the encoding, which can take minutes

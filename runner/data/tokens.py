@@ -1,8 +1,9 @@
 """The dataset for next-token prediction: one long sequence of tokens, cut into samples."""
 
 import copy
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cached_property
+from pathlib import Path
 from typing import Any, Self
 
 import numpy as np
@@ -10,13 +11,14 @@ import torch
 from torch import Tensor
 
 from distsgd.runner.data.dataset import Batch, Batches, Direct, batch_ranges, check_count
-from distsgd.runner.data.fingerprint import of_tensors
+from distsgd.runner.data.fingerprint import completed, of_arrays, of_large_files, of_tensors
 from distsgd.runner.data.sampling import Sampler
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.machine.devices import on_device
 from distsgd.runner.randomness import generator
 
 MOST_LOGITS = 1 << 25  # limits the size of an evaluation batch to 128 MB of float32 logits
+SAMPLED = 1 << 22  # tokens
 Numbers = np.ndarray[Any, Any]
 
 
@@ -50,7 +52,7 @@ class Row:
                 filled, which = filled + len(piece), which + 1
         return found
 
-    def some(self, most: int = 1 << 22) -> Numbers:
+    def some(self, most: int = SAMPLED) -> Numbers:
         """Return up to `most` tokens in evenly spaced blocks. Reading all of a large file would take minutes."""
         if len(self) <= most:
             return np.concatenate(self.parts)
@@ -69,6 +71,7 @@ class Tokens:
         documents: the position in `train` where each document starts, in increasing order.
         bytes_per_token: the mean number of UTF-8 bytes per token in `test`, if it is known.
         fingerprint: a function that returns an identifier of the data. By default the tokens are hashed.
+        files: the files from which the tokens are mapped. Their hashes are remembered.
         corrections: the corrections that apply to these data (see runner/corrections.py).
     """
 
@@ -87,6 +90,7 @@ class Tokens:
         train_samples: int | None = None,
         test_samples: int | None = None,
         evaluated_samples: int | None = None,
+        files: Sequence[Path] = (),
         corrections: Iterable[str] = (),
     ) -> None:
         require(length >= 1, "dataset.length", length, "must be 1 or more tokens")
@@ -99,6 +103,7 @@ class Tokens:
         self.test = _first(test, test_samples, length, 1, "test_samples")
         self.length, self.classes = length, classes
         self.documents, self.bytes_per_token, self._identify = documents, bytes_per_token, fingerprint
+        self._files = files
         self._available = (len(self.test) - 1) // length
         self._evaluated = min(self._available, evaluated_samples or self._available)
         self.is_sampled = self._evaluated < self._available
@@ -136,7 +141,11 @@ class Tokens:
         sample = [self._evaluated] if self.is_sampled else []
         counts = torch.tensor([len(self.train), len(self.test), self.classes, *sample])
         some = [torch.from_numpy(part.some().astype(np.int64)) for part in (self.train, self.test)]
-        return of_tensors(counts, *some)
+        found = of_tensors(counts, *some)
+        if max(len(self.train), len(self.test)) <= SAMPLED:
+            return found
+        parts = [*self.train.parts, *self.test.parts]
+        return completed(found, of_large_files(self._files) if self._files else of_arrays(parts))
 
     def to(self, device: str | torch.device | None = None, dtype: torch.dtype | None = None) -> Self:
         """Return the same dataset with its batches on `device`. Tokens are integers, so `dtype` has no effect."""

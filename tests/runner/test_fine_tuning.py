@@ -345,3 +345,27 @@ def test_wrong_image_settings_of_timm_are_refused(wrong, tmp_path):
     (tmp_path / "config.json").write_text(json.dumps({"pretrained_cfg": about}))
     with refused("model.name", "edited", mentions="pretrained_cfg"):
         preprocessing.images_of("edited", tmp_path)
+
+
+class OwnLoss(hf.GPT2LMHeadModel):
+    penalty = 0.0
+
+    def forward(self, input_ids, labels=None):
+        output = super().forward(input_ids)
+        if labels is not None:
+            loss = torch.nn.functional.cross_entropy(output.logits[:, :-1].transpose(1, 2), labels[:, 1:])
+            output["loss"] = loss + self.penalty * output.logits.square().mean()
+        return output
+
+
+def with_own_loss(penalty: float):
+    model = OwnLoss(hf.GPT2Config(vocab_size=256, n_embd=8, n_layer=1, n_head=1))
+    model.penalty = penalty
+    return model
+
+
+def test_a_loss_that_would_be_ignored_is_refused():
+    typed = ("dataset=shakespeare", "device=cpu", f"model={__name__}:with_own_loss")
+    configure(*typed, "model.penalty=0")
+    with refused("model._target_", mentions="self.loss_function"):
+        configure(*typed, "model.penalty=10")

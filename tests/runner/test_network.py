@@ -9,7 +9,7 @@ from torch import nn
 from distsgd.models.layers import Dropout, dropout_layers
 from distsgd.runner.configuration.factories import make_model
 from distsgd.runner.data import load
-from distsgd.runner.network import keeps_state, make_network
+from distsgd.runner.network import make_network
 from distsgd.runner.problem import Problem
 
 pytestmark = pytest.mark.usefixtures("one_thread")
@@ -192,8 +192,8 @@ def test_what_cannot_be_trained_is_refused_in_a_line(target, facts):
 
 
 def test_grey_images_for_a_network_that_wants_colours():
-    with refused("model", "x", mentions=("3 channels", "dataset=y", "1 (grey)")):
-        keeps_state({"_target_": "torchvision.models.squeezenet1_1"}, (1, 32, 32), 10, ("model=x", "dataset=y"))
+    with refused("model._target_", mentions=("3 channels", "dataset=synthetic", "1 (grey)")):
+        configure(*TINY, "model=torchvision.models:squeezenet1_1", "dataset.shape=[1,32,32]")
 
 
 def test_dropout_of_ours_stays_the_object_it_was():

@@ -172,8 +172,8 @@ def test_the_seeds_of_a_random_split_share_a_search_and_a_row():
     assert [row["provenance"] for row in with_provenance(rows)] == ["", ""]
 
 
-def test_a_note_names_the_default_file_of_a_method(tmp_path, monkeypatch, capsys):
+def test_the_default_file_of_a_method_must_be_typed(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("table.json").write_text("[]")
-    planned(f"algorithm={__name__}:Reads topology=ring")
-    assert "type algorithm.path=table.json" in capsys.readouterr().out
+    with refused("algorithm.path", mentions="type algorithm.path=table.json"):
+        planned(f"algorithm={__name__}:Reads topology=ring")

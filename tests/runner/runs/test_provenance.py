@@ -100,6 +100,7 @@ class Wrapped:
     def __init__(self, seed: int) -> None:
         pixels, labels = torch.rand(8, 1, 4, 4, generator=torch.Generator().manual_seed(seed)), torch.arange(8) % 2
         inside = InMemory((pixels, labels), (pixels, labels), classes=2, white=1.0, mean=[0.0], std=[1.0])
+        self.test_size = inside.test_size
         self.train_labels, self.test_batches, self.batches = labels, inside.test_batches, inside.batches
 
 
@@ -234,16 +235,6 @@ def test_a_correction_is_named_instead_of_blaming_the_user():
     dataset.corrections = ("token_width",)
     with pytest.raises(RunFailedError, match=r"version of distsgd that read a.bin differently \(token files"):
         data_fingerprint.check_data(naming(data="a.bin", data_fingerprint="123456"), dataset)
-
-
-def unseeded() -> InMemory:
-    part = torch.from_numpy(np.random.default_rng().random((64, 1, 4, 4), np.float32)), torch.arange(64) % 2
-    return InMemory(part, part, classes=2, white=1.0, mean=[0.0], std=[1.0])
-
-
-def test_data_that_differ_at_every_load_are_not_called_edited():
-    config = configure(f"dataset._target_={__name__}.unseeded", "nodes=2")
-    assert not data_fingerprint.load_checked(config).fingerprint().startswith(config["data_fingerprint"])
 
 
 def test_a_correction_is_explained_although_it_changes_the_derived_epochs(tmp_path):

@@ -1,0 +1,99 @@
+"""The check before a launch: real samples go through the model, its loss and a backward pass."""
+
+from contextlib import closing
+
+import torch
+from torch import Tensor
+
+from distsgd.runner import corrections
+from distsgd.runner.configuration import data_fingerprint, fine_tuning, speedups
+from distsgd.runner.configuration.launcher_rules import Rules, choice_of
+from distsgd.runner.data.arrays import check_range
+from distsgd.runner.data.dataset import Dataset, InMemory
+from distsgd.runner.data.files import note
+from distsgd.runner.data.fingerprint import of_tensors
+from distsgd.runner.data.scored import Listed
+from distsgd.runner.errors import ConfigError, require
+from distsgd.runner.identity import has_own_dataset
+from distsgd.runner.losses import IGNORED
+from distsgd.runner.network import Examples, Trial, try_network
+from distsgd.runner.preprocessing import order_of
+from distsgd.runner.randomness import kept_generators
+from distsgd.runner.schema import Config
+from distsgd.runner.users_errors import refusing
+
+
+def check(config: Config, dataset: Dataset, launcher: Rules, steps: int) -> None:
+    """Refuse data and a model that cannot train together. Record what follows from them, such as the speed-ups."""
+    model, name = config.model, "=".join(choice_of(config, "model"))
+    setting = choice_of(config, "dataset")
+    with refusing(*setting, "cannot make a batch", "correct it: docs/extending.md describes a dataset"):
+        if has_own_dataset(config):
+            data_fingerprint.of_content_of(dataset, config)  # first, because drawing a batch may change a user's class
+        examples = _examples(dataset, setting, has_own_dataset(config))
+    if config.fine_tunes:
+        model = fine_tuning.fetch(config, dataset)
+    if config.dry_run and model.get("weights") and model["_target_"].startswith("torchvision."):
+        note(f"model.weights={model['weights']}: without dry_run, it is downloaded unless it is there")
+        model = model | {"weights": None}
+    one_at_a_time = config.batch_size == config.problem.accumulate
+    trial = try_network(model, examples, (name, "=".join(setting)), one_at_a_time)
+    if trial.keeps_state and config.problem.batched:
+        problem = f"{name} has BatchNorm or dropout, which need a separate state for each worker"
+        raise ConfigError("problem.batched", True, problem, "leave it out, or choose mlp or lenet")
+    if trial.moves_parameters and config.problem.batched:
+        problem = f"{name} moves its parameters in its forward pass, which a batched pass cannot do"
+        raise ConfigError("problem.batched", True, problem, "leave it out")
+    if trial.needs_two_samples:
+        problem = f"{name} has BatchNorm layers that cannot train on one sample at a time"
+        raise ConfigError("batch_size", config.batch_size, problem, f"use batch_size={2 * config.batch_size} or more")
+    launcher.check_model(config, trial)
+    _record_corrections(config, trial, dataset)
+    speedups.choose(config, model, dataset, steps)
+
+
+@data_fingerprint.once_for_each
+def _examples(dataset: Dataset, setting: tuple[str, str], is_own: bool) -> Examples:
+    """Check the data, and draw two training samples and a test sample as a run would."""
+    require(dataset.test_size, *setting, "has no test samples", "hold some of the training samples out")
+    if is_own and isinstance(dataset, InMemory) and (count := dataset.leaked()):
+        problem = f"{count:,} of its {dataset.test_size:,} test samples are also training samples"
+        raise ConfigError(*setting, problem, "remove them from the training set, or the score would be too high")
+    if is_own and len(dataset.shape) > 1:
+        _check_labels(dataset.train_labels, dataset.classes, "training")
+    ready = dataset.without_loaders() if hasattr(type(dataset), "without_loaders") else dataset  # type: ignore[attr-defined]
+    ready = ready.to("cpu", torch.float32)
+    with kept_generators():
+        with closing(ready.batches(Listed([torch.tensor([0, dataset.train_size - 1])]), 0, 0)) as batches:
+            inputs, labels = batches(0)
+        test_inputs, test_labels = next(iter(ready.test_batches(1)))
+    for part, samples, wanted in (("training", inputs, labels), ("test", test_inputs, test_labels)):
+        require(samples.isfinite().all(), *setting, f"a {part} sample has NaN or infinity", "fill in the value")
+        _check_labels(wanted, dataset.classes, part)
+    train, test = (inputs, labels), (test_inputs, test_labels)
+    tokens = None
+    if isinstance(dataset, InMemory) and dataset.may_hold_tokens:
+        rows = dataset.as_tokens()
+        tokens = (
+            rows.train_batch(torch.tensor([0, dataset.train_size - 1]), seed=0, epoch=0)[0],
+            rows.test_batch(slice(1))[0],
+        )
+    key = of_tensors(*train, *test, *(tokens or ()))
+    return Examples(key, tuple(dataset.shape), dataset.classes, isinstance(dataset, InMemory), train, test, tokens)
+
+
+def _check_labels(labels: Tensor, classes: int, part: str) -> None:
+    check_range(labels[labels != IGNORED], classes, part)
+
+
+def _record_corrections(config: Config, trial: Trial, dataset: Dataset) -> None:
+    """Add the corrections that depend on the model."""
+    applied = {*trial.corrections}
+    if trial.recomputes_draws and config.launcher.simulated:  # threads changed each other's random numbers
+        applied.add("recomputed_dropout")
+    if trial.class_names and (names := getattr(dataset, "class_names", None)):
+        order = order_of(trial.class_names, names)
+        if order != sorted(order) if order else not config.fine_tunes:
+            applied.add("class_order")
+    if new := [name for name in corrections.OF_MODEL if name in applied and name not in config.corrections]:
+        config["corrections"] = [*config.corrections, *new]
