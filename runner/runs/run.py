@@ -1,5 +1,6 @@
 """Read one run from its folder: its status, summary and evaluations, and what is wrong with these files."""
 
+import contextlib
 import json
 import math
 import re
@@ -202,16 +203,18 @@ def damage(folder: Path) -> str | None:
     """
     files = RunFolder(folder)
     summary, problem = json_or_problem(files.summary_file)
-    if problem := problem or _summary_problem(summary, files.summary_file):
+    if problem := problem or _summary_problem(summary, files.summary_file) or _config_problem(folder):
         return problem
-    try:
-        config = configured.read_only(files.config_file)
-        is_own = identity(config) == folder.name
-    except (ValueError, LookupError, TypeError, AttributeError):  # keys are missing, or of other types
-        is_own = False
-    if not is_own:
-        return f"{files.config_file}: is not the whole configuration of this run"
-    return None if config.timing_only else read_evaluations(Run(folder, "", "finished", summary=summary))[1]
+    run = Run(folder, "", "finished", summary=summary)
+    return None if run.timing_only else read_evaluations(run)[1]
+
+
+def _config_problem(folder: Path) -> str | None:
+    path = RunFolder(folder).config_file
+    with contextlib.suppress(ValueError, LookupError, TypeError, AttributeError):  # keys are missing, or of other types
+        if identity(configured.read_only(path)) == folder.name:
+            return None
+    return f"{path}: is not the whole configuration of this run"
 
 
 def _parse_evaluation(line: bytes) -> Row | None:
@@ -230,7 +233,10 @@ def read(folder: Path, group: str, inside: Container[str]) -> Run:
     state, problem = json_or_problem(files.state_file) if "state.json" in inside else ({}, None)
     if "summary.json" in inside:
         summary, damage = json_or_problem(files.summary_file)
-        if damage := damage or _summary_problem(summary, files.summary_file):
+        damage = damage or _summary_problem(summary, files.summary_file)
+        if "evaluation_count" in summary:  # the identities of some older runs cannot be computed again
+            damage = damage or _config_problem(folder)
+        if damage:
             return Run(folder, group, "corrupt", state, problem=damage)
         return Run(folder, group, "finished", state, summary, problem, submitted)
     status = state.get("status", "unknown")

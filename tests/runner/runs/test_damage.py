@@ -1,6 +1,7 @@
 """A damaged record never stands for a result, and a file is replaced only by a whole one."""
 
 import json
+import math
 import os
 import shutil
 import tarfile
@@ -11,8 +12,9 @@ import torch
 from harness import configure
 
 from distsgd.runner.errors import UnwritableError
+from distsgd.runner.identity import identity
 from distsgd.runner.launchers.planned_runs import PlannedRun, open_folder
-from distsgd.runner.runs import archives
+from distsgd.runner.runs import archives, configured
 from distsgd.runner.runs.files import write_output
 from distsgd.runner.runs.finding import find_runs
 from distsgd.runner.runs.folder import run_folder
@@ -40,15 +42,15 @@ def made(results: Path, seed: int) -> PlannedRun:
 
 @pytest.mark.parametrize("name", ["summary.json", "evaluations.jsonl", "config.yaml"])
 def test_a_damaged_run_has_not_finished_and_has_no_curve(tmp_path, name):
-    run, other = made(tmp_path, 0), made(tmp_path / "other", 1)
+    run, other = made(tmp_path, 0), made(tmp_path, 1)
     assert run.done
     whole = (path := run.folder / name).read_bytes()
     for kind, spoil in DAMAGES.items():
         path.unlink() if spoil is None else path.write_bytes(spoil(whole, (other.folder / name).read_bytes()))
         assert not run.done, kind
         assert name in damage(run.folder), kind
-        if name == "evaluations.jsonl":
-            assert read_evaluations(find_runs(tmp_path)[0])[0] == [], kind
+        [found] = [each for each in find_runs(tmp_path) if each.folder == run.folder]
+        assert read_evaluations(found)[0] == [] if name == "evaluations.jsonl" else found.summary is None, kind
 
 
 def test_the_runs_that_come_along_are_whole():
@@ -86,3 +88,14 @@ def test_an_output_keeps_its_link_and_its_permissions(tmp_path):
     (link := tmp_path / "table.tex").symlink_to(path)
     write_output(link, "new")
     assert (link.is_symlink(), path.read_text(), path.stat().st_mode & 0o777) == (True, "new", 0o640)
+
+
+@pytest.mark.parametrize(
+    "value",
+    [r"\${x}", "1e3", "yes", "2024-01-01", "1:30", "0o7", "é\n\nb: c", "???", "", 1e-7, math.inf, {1: [None, "1_0"]}],
+)
+def test_no_setting_makes_a_configuration_look_damaged(tmp_path, value):
+    config = configure("launcher=simulated", results_dir=str(tmp_path))
+    config["algorithm"]["own"] = value
+    open_folder(folder := run_folder(config), config, [])
+    assert identity(configured.read_only(folder / "config.yaml")) == folder.name
