@@ -41,7 +41,8 @@ evaluation:
   model: auto              # the model whose score is shown: mean (the workers' average) | workers (each worker's own) |
                            # centre (the server's); auto: centre if the method has one, else mean
   own: always              # when to evaluate each worker's own model: always | end
-  batch_norm: own          # buffers of the mean model: own (worker 0's) | average | recalibrate
+  batch_norm: auto         # the statistics of the scored model: auto or average (over all processes) | own (worker 0's) |
+                           # recalibrate (computed anew for that model)
   stop_diverged: false     # stop at the next evaluation if the loss or a parameter is NaN or infinite
   stop_at: null            # stop at the first evaluation that reaches this top-1 (0 to 1), or this loss of text or quadratics
   patience: null           # stop after this many evaluations in a row without a new best score

@@ -19,7 +19,7 @@ CHOICES = {
     "device": ("auto", "cpu", "cuda"),
     "backend": ("auto", "gloo", "nccl"),
     "precision": ("auto", "bfloat16", "tf32", "float32"),
-    "evaluation.batch_norm": ("own", "average", "recalibrate"),
+    "evaluation.batch_norm": ("auto", "own", "average", "recalibrate"),
     "evaluation.model": ("auto", "mean", "workers", "centre"),
     "evaluation.own": ("always", "end"),
     "recording.tracker": ("none", "tensorboard", "wandb", "trackio", None),

@@ -108,6 +108,7 @@ OF_MODEL = {
     "complex_numbers": "the model's complex tensors lost their imaginary part",
     "class_order": "the classifier's outputs were taken for other classes than its config.json says",
     "token_rows": "rows of token numbers were standardised before the model looked them up",
+    "mean_statistics": "the mean model was scored with worker 0's BatchNorm statistics",
 }
 """These depend on the model, and are found when it is tried before the launch."""
 

@@ -50,6 +50,7 @@ TIME_TO_COMPRESS = ("compress_on", "compress_bandwidth", "gpu_memory_bandwidth")
 PROVENANCE = ("corrections", "code", "data_fingerprint", "graph_fingerprint", "split_fingerprint", "measured_with")
 """Most runs have none of these keys."""
 UNKNOWN = "unknown"  # stands for a fingerprint that an earlier version did not record, and is not hashed
+AUTO = "evaluation.batch_norm", "auto"  # not hashed: where it differs from the ledger's `own`, a run has a correction
 ALWAYS = {"nodes", "gpus_per_node", "epochs", "batch_size", "seed", "device", "backend"}
 CAME_BESIDE = {"algorithm": {"period": "in_turns", "rounds": "biased"}, "model": {"norm": "fc_std", "groups": "fc_std"}}
 """Later keys with common names, each with an older one. An option that lacks the older one has inherited neither."""
@@ -141,7 +142,7 @@ def as_before(key: str, choices: Mapping[str, Any]) -> dict[str, Any]:
 def _top_values(config: Settings) -> dict[str, Any]:
     skipped = {*GROUPS, *VIRTUAL_GROUPS, *OUTSIDE}
     values = flat({key: value for key, value in config.items() if key not in skipped and value != UNKNOWN})
-    return {key: value for key, value in values if key not in OUTSIDE}
+    return {key: value for key, value in values if key not in OUTSIDE and (key, value) != AUTO}
 
 
 def _group_values(config: Settings, group: str) -> dict[str, Any]:

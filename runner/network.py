@@ -58,6 +58,7 @@ class Trial(NamedTuple):
     recomputes_draws: bool = False  # it draws random numbers, and its backward pass repeats a forward pass
     class_names: tuple[str, ...] = ()  # what a classifier of transformers calls its outputs
     needs_two_samples: bool = False  # only known if the run trains on one sample at a time
+    has_statistics: bool = False  # training changes its buffers, so they differ between workers
 
 
 def make_network(node: Mapping[str, Any], shape: tuple[int, ...], classes: int, seed: int) -> nn.Module:
@@ -186,6 +187,7 @@ def _trial(frozen: str, examples: Examples, choice: str, dataset: str, one_at_a_
     model = make_network(node, shape, examples.classes, seed=0)
     set_dropout_generator(model, torch.Generator())
     draws, changed, recomputes = False, None, False
+    buffers = {name: buffer.clone() for name, buffer in model.named_buffers() if buffer.is_floating_point()}
     applies = {"complex_numbers": any(each.is_complex() for each in (*model.parameters(), *model.buffers()))}
     memory = {parameter: parameter.detach() for parameter in model.parameters() if parameter.requires_grad}
     has_values = node.get("has_weights", True)  # a dry run may lack them
@@ -221,7 +223,15 @@ def _trial(frozen: str, examples: Examples, choice: str, dataset: str, one_at_a_
     size, trained = (sum(parameter.nbytes for parameter in each) for each in (model.parameters(), memory))
     corrections = tuple(name for name in applies if applies[name])
     names = hugging_face.class_names(model) if len(shape) > 1 else ()
-    return Trial(has_state, size, changed, moves, trained, corrections, draws and recomputes, names, needs_two)
+    found = has_state, size, changed, moves, trained, corrections, draws and recomputes, names, needs_two
+    return Trial(*found, _has_statistics(model, buffers))
+
+
+def _has_statistics(model: nn.Module, before: Mapping[str, Tensor]) -> bool:
+    """Look at the layers too, because a built-in model has not trained in its trial."""
+    now = dict(model.named_buffers())
+    has_changed = any(name in now and not torch.equal(buffer, now[name]) for name, buffer in before.items())
+    return has_changed or any(getattr(layer, "running_mean", None) is not None for layer in model.modules())
 
 
 @torch.no_grad()

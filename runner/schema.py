@@ -24,7 +24,7 @@ class EvaluationSchema:
     every: Any = 1  # a number; see runner/config.py
     every_steps: Count = None
     batch_size: int = 500
-    batch_norm: str = "own"
+    batch_norm: str = "auto"
     model: str = "auto"
     own: str = "always"
     stop_diverged: bool = False
@@ -315,6 +315,13 @@ class Config(Settings):
     data_fingerprint: str | None = None
     graph_fingerprint: str | None = None
     split_fingerprint: str | None = None
+
+    @property
+    def batch_norm(self) -> str:
+        """The statistics of the scored model. If no buffer can differ between processes, worker 0's are the mean."""
+        if self.evaluation.batch_norm != "auto":
+            return self.evaluation.batch_norm
+        return "average" if "mean_statistics" in self.corrections else "own"
 
     @property
     def ranks(self) -> int:

@@ -91,6 +91,8 @@ def _record_corrections(config: Config, trial: Trial, dataset: Dataset) -> None:
     applied = {*trial.corrections}
     if trial.recomputes_draws and config.launcher.simulated:  # threads changed each other's random numbers
         applied.add("recomputed_dropout")
+    if trial.has_statistics and config.ranks > 1 and config.evaluation.batch_norm == "auto":
+        applied.add("mean_statistics")
     if trial.class_names and (names := getattr(dataset, "class_names", None)):
         order = order_of(trial.class_names, names)
         if order != sorted(order) if order else not config.fine_tunes:

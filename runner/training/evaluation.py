@@ -6,7 +6,6 @@ The processes of a worker share the test set to score its model, and all process
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
 
 import torch
 import torch.distributed as dist
@@ -22,6 +21,7 @@ from distsgd.runner.problem import Problem, Score
 from distsgd.runner.randomness import kept_generators
 from distsgd.runner.runs.files import Row, finite
 from distsgd.runner.runtimes.gradients import copied
+from distsgd.runner.schema import Config
 from distsgd.runner.training.saving import Keep, Weights
 
 RECALIBRATION_BATCHES = 20
@@ -62,12 +62,11 @@ class Evaluator:
     peers: PresentPeers | None = None  # set in a run that may lose workers
     keep: Keep | None = None  # gets the model of the last evaluation: the centre if that is shown, else the mean
 
-    def __init__(
-        self, mesh: Mesh, problem: Problem, dataset: Dataset, batches: Batches, settings: Mapping[str, Any]
-    ) -> None:
-        """Take training `batches` for recalibrating BatchNorm, and the `evaluation` settings of conf/config.yaml."""
+    def __init__(self, mesh: Mesh, problem: Problem, dataset: Dataset, batches: Batches, config: Config) -> None:
+        """Take training `batches` for recalibrating BatchNorm."""
         self.mesh, self.problem, self.dataset, self.batches = mesh, problem, dataset, batches
-        self.batch_norm, self.batch_size = settings["batch_norm"], settings["batch_size"]
+        settings = config.evaluation
+        self.batch_norm, self.batch_size = config.batch_norm, settings.batch_size
         self.scored = Scored(dataset, settings)
         self.own_always = settings["own"] == "always"
         self.shows_centre = settings.get("model", "auto") in ("auto", "centre")

@@ -55,7 +55,7 @@ class Incarnation:
         self.parts = parts = assemble(config, device, mesh)
         self.worker = parts.worker
         self.calibration = parts.dataset.batches(parts.sampler, rank, config.seed)
-        self.evaluator = Evaluator(mesh, parts.problem, parts.dataset, self.calibration, config.evaluation)
+        self.evaluator = Evaluator(mesh, parts.problem, parts.dataset, self.calibration, config)
         self.journal = Journal(run.path, rank, goes_on=True)
         self.history = self.journal.evaluations = History(run.evaluations_file)
         self.recorder = Recorder(self.journal, config, self.worker, parts.iterations_per_epoch, "wall")
@@ -332,7 +332,7 @@ class Incarnation:
         if must_write and self.local.rank == 0:
             self._save_model(evaluated)
             final = self.recorder.evaluation(final)
-            final["batch_norm"] = self.config.evaluation.batch_norm if parts.problem.buffers() else None
+            final["batch_norm"] = self.config.batch_norm if parts.problem.buffers() else None
             late = None if worker.modelled is None else float(table[:, -2].mean())
             more = (
                 worker.breakdown.staleness,

@@ -47,7 +47,7 @@ def _write_simulated(config: Config, folder: Path, device: torch.device) -> None
             if config.save_model and isinstance(evaluator, Evaluator):
                 evaluator.keep = partial(save_model, config, folder, replicas.problem, simulation.dataset)
             final = EvaluatedRun(simulation, evaluator.evaluate, recorders).run()
-            final["batch_norm"] = config.evaluation.batch_norm if replicas.buffers else None
+            final["batch_norm"] = config.batch_norm if replicas.buffers else None
         for recorder in recorders:
             recorder.close()
     totals = torch.tensor([recorders[worker.rank].totals() for worker in workers if worker.task], dtype=torch.float64)

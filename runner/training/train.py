@@ -33,7 +33,7 @@ def train(config: Config, folder: Path, device: torch.device) -> None:
     mesh, worker = parts.mesh, parts.worker
     # BatchNorm recalibration has its own batches, so that it does not disturb the prefetching for training.
     calibration = parts.dataset.batches(parts.sampler, min(mesh.rank, mesh.ranks - 1), config.seed)
-    evaluator = Evaluator(mesh, parts.problem, parts.dataset, calibration, config.evaluation)
+    evaluator = Evaluator(mesh, parts.problem, parts.dataset, calibration, config)
     if config.save_model and mesh.rank == 0:
         evaluator.keep = partial(save_model, config, folder, parts.problem, parts.dataset)
     checkpointer = Checkpointer(parts, config, folder)
@@ -53,7 +53,7 @@ def train(config: Config, folder: Path, device: torch.device) -> None:
         late_s = None if worker.modelled is None else float(gather([worker.modelled.late_s]).mean())
         dist.barrier()  # all files are closed
         if mesh.rank == 0:
-            final["batch_norm"] = config.evaluation.batch_norm if parts.problem.buffers() else None
+            final["batch_norm"] = config.batch_norm if parts.problem.buffers() else None
             summary = summarise(
                 config, totals, final, parts.iterations_per_epoch, staleness, checkpointer.restarts, late_s
             )

@@ -54,6 +54,7 @@ class Evaluator:
     def __init__(self, simulation: Simulation, replicas: Replicas) -> None:
         self.replicas, self.dataset, self.gpus_per_worker = replicas, simulation.dataset, simulation.gpus_per_worker
         self.settings, self.batched = simulation.config.evaluation, simulation.config.problem.batched
+        self.batch_norm = simulation.config.batch_norm
         self.scored = Scored(simulation.dataset, self.settings)
         self.shows_centre = simulation.config.evaluated_model == "centre"
         self.shows_workers = simulation.config.evaluated_model == "workers"
@@ -108,9 +109,9 @@ class Evaluator:
 
     def _mean_buffers(self, mean: Tensor, workers: Snapshots, gpus: list[tuple[int, int]]) -> Buffers:
         every = [workers[rank].buffers[lane] for rank, lane in gpus]
-        if self.settings.batch_norm == "own":
+        if self.batch_norm == "own":
             return every[0]
-        if self.settings.batch_norm == "recalibrate":
+        if self.batch_norm == "recalibrate":
             ranks = [rank * self.gpus_per_worker + lane for rank, lane in gpus]
             every = self.replicas.map(lambda rank: self._recalibrated(mean, rank), ranks)
         return mean_of(every)
