@@ -37,7 +37,7 @@ from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.identity import PROVENANCE, UNKNOWN, chosen
 from distsgd.runner.runs.folder import check_writable, run_folder
 from distsgd.runner.runs.permissions import exists
-from distsgd.runner.schema import Composed, Config, Settings
+from distsgd.runner.schema import Composed, Config
 
 if TYPE_CHECKING:
     from distsgd.runner.data.dataset import Dataset
@@ -141,9 +141,7 @@ class Resolver:
 
 
 def _promoted(composed: Composed) -> Config:
-    """Turn a `Composed` into a `Config` in place, because callers keep using the object. Copy a plain dict."""
-    if not isinstance(composed, Settings):
-        return Config(composed)
+    """Turn a `Composed` into a `Config` in place, because callers keep using the object."""
     composed.__class__ = Config  # type: ignore[assignment]
     return cast("Config", composed)
 
