@@ -1,6 +1,6 @@
 """The check before a launch: real samples go through the model, its loss and a backward pass."""
 
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import torch
 from torch import Tensor
@@ -10,7 +10,7 @@ from distsgd.runner.configuration import data_fingerprint, fine_tuning, speedups
 from distsgd.runner.configuration.launcher_rules import Rules, choice_of
 from distsgd.runner.data.arrays import check_range
 from distsgd.runner.data.dataset import Dataset, InMemory
-from distsgd.runner.data.files import note
+from distsgd.runner.data.files import note, reads_few
 from distsgd.runner.data.fingerprint import of_tensors
 from distsgd.runner.data.scored import Listed
 from distsgd.runner.errors import ConfigError, require
@@ -61,9 +61,9 @@ def _examples(dataset: Dataset, setting: tuple[str, str], is_own: bool) -> Examp
         raise ConfigError(*setting, problem, "remove them from the training set, or the score would be too high")
     if is_own and len(dataset.shape) > 1:
         _check_labels(dataset.train_labels, dataset.classes, "training")
-    ready = dataset.without_loaders() if hasattr(type(dataset), "without_loaders") else dataset  # type: ignore[attr-defined]
-    ready = ready.to("cpu", torch.float32)
-    with kept_generators():
+    ready = dataset.to("cpu", torch.float32)
+    with kept_generators(), ExitStack() as undo:
+        undo.callback(reads_few.reset, reads_few.set(True))
         with closing(ready.batches(Listed([torch.tensor([0, dataset.train_size - 1])]), 0, 0)) as batches:
             inputs, labels = batches(0)
         test_inputs, test_labels = next(iter(ready.test_batches(1)))

@@ -11,6 +11,7 @@ import torch
 from torch import Tensor
 
 from distsgd.runner.data import pictures
+from distsgd.runner.data.files import reads_few
 
 FRAMES = (0xC0, 0xC1, 0xC2)  # the markers that start an ordinary JPEG: baseline, extended and progressive
 RGB = 3  # torchvision.io.ImageReadMode.RGB
@@ -30,7 +31,7 @@ def content(path: str) -> bytes:
 
 def decode(encoded: bytes, name: str) -> np.ndarray:
     """Decode ordinary JPEGs with torchvision. Pillow decodes all other files, and explains why one is damaged."""
-    if (decode_jpeg := _jpeg_decoder()) and is_ordinary_jpeg(encoded):
+    if not reads_few.get() and (decode_jpeg := _jpeg_decoder()) and is_ordinary_jpeg(encoded):
         with suppress(RuntimeError):
             pixels = decode_jpeg(torch.frombuffer(bytearray(encoded), dtype=torch.uint8), RGB, False)
             return pixels.numpy().transpose(1, 2, 0)

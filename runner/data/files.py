@@ -11,6 +11,7 @@ from distsgd.runner.errors import DataError
 found_whole = ContextVar("found_whole", default=False)  # true if the launcher has already checked the files
 downloads = ContextVar("downloads", default=True)  # false in a dry run
 default_loaders: ContextVar[int | None] = ContextVar("default_loaders", default=None)  # set in a training process
+reads_few = ContextVar("reads_few", default=False)  # true if starting loaders and importing a decoder would not pay
 notes: dict[str, None] = {}  # an ordered set
 
 

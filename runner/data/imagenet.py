@@ -181,12 +181,6 @@ class ImageFolders:
         other._training = "plain"
         return other
 
-    def without_loaders(self) -> Self:
-        """Return the same dataset, but it starts no processes. That is faster for a few images."""
-        other = copy.copy(self)
-        other._readers = Readers(self._readers.sources, self._readers.image_bytes, processes=0)
-        return other
-
     def batches(self, sampler: Sampler, rank: int, seed: int) -> Batches:
         def select(draw: int) -> tuple[int, list[int]]:
             return sampler.epoch_of(draw), sampler.indices(rank, draw).tolist()

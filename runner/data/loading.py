@@ -23,6 +23,7 @@ from torch import Tensor
 from distsgd.runner.data import pictures
 from distsgd.runner.data.boxes import Boxes
 from distsgd.runner.data.dataset import Batch
+from distsgd.runner.data.files import reads_few
 from distsgd.runner.data.folders import Images
 from distsgd.runner.data.handover import Handover
 from distsgd.runner.errors import DataError
@@ -74,7 +75,7 @@ class Readers:
 
     def join(self) -> None:
         self.streams += 1
-        if self.processes and self._pool is None:
+        if self.processes and self._pool is None and not reads_few.get():
             self._handover = Handover()
             self._pool = ProcessPoolExecutor(self.processes, _context(), _start, (self.sources, self._handover))
             self._threads = ThreadPoolExecutor(2, "batches")
@@ -97,7 +98,7 @@ class Readers:
 
     def may_prefetch(self, pending: int) -> bool:
         """Return whether a stream that already has this many pending batches may request another."""
-        depth = max(1, 2 * self.processes // self.streams) if self.processes else 0
+        depth = max(1, 2 * self.processes // self.streams) if self._pool else 0
         return pending < depth and self.images_ahead * self.image_bytes < AHEAD_BYTES
 
     def request(
