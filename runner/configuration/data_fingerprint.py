@@ -112,8 +112,8 @@ def load_checked(config: Config, rank: int = 0) -> Dataset:
     is_users = isinstance(dataset, InMemory) and (has_own_dataset(config) or config.split_fingerprint)
     if is_users or (rank == 0 and hasattr(dataset, "fingerprint")):
         check_data(config, dataset)
-    elif rank == 0 and config.launcher.on_slurm:  # this takes a second copy: drawing batches may change a user's class
-        check_data(config, load_dataset(config.dataset))
+    elif rank == 0 and (config.launcher.on_slurm or config.data_fingerprint):
+        check_data(config, load_dataset(config.dataset))  # a second copy: drawing batches may change a user's class
     return dataset.as_tokens() if isinstance(dataset, InMemory) and "token_rows" in config.corrections else dataset
 
 

@@ -72,7 +72,7 @@ def write(archive: Path, place: Path, folders: Iterable[Path], results_dir: Path
     with locks.lock(archive) as acquired:
         require(acquired, archive, ..., "is being written by another command", "try again when that has ended")
         files = _unpacked(archive) if archive.exists() else {}
-        by_code = {}  # one run for each version of the user's files
+        by_code: dict[PurePosixPath, Path] = {}  # one run for each version of the user's files
         for folder in sorted(folders):
             _add_run(files, PurePosixPath(folder.relative_to(place)), folder)
             summary = read_json(folder / "summary.json") or {}

@@ -91,7 +91,7 @@ def test_a_summary_that_cannot_be_read_is_made_again(tmp_path: Path, here: Here)
     [run] = runs(tmp_path)
     whole = (run / "summary.json").read_bytes()
     (run / "summary.json").write_bytes(whole[:100])
-    assert "summary.json cannot be read" in here(*line).stdout
+    assert "summary.json: no valid JSON" in here(*line).stdout
     assert (run / "summary.json").read_bytes() == whole
     [earlier] = run.parent.glob(".earlier/*")
     assert (earlier / "summary.json").read_bytes() == whole[:100]

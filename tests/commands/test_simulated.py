@@ -140,9 +140,10 @@ def test_a_virtual_clock_has_no_warm_up(tmp_path: Path, here: Here) -> None:
     pause = "failures.plan=[{worker: 1, pauses_at_s: 0.1, resumes_at_s: 20.1}]"
     typed = (*TIMING, "nodes=2", "problem.train_samples=40")  # 2 epochs of 20 iterations
     assert here(*typed, pause).status == 0
-    assert here(*typed, pause, "warmup_iterations=10", "rerun=true").status == 0
-    [short, *_] = tmp_path.glob("results/runs/allreduce/.earlier/*/summary.json")
-    told, without = content(short), content(the_run(tmp_path) / "summary.json")
+    short = the_run(tmp_path) / "summary.json"
+    assert here(*typed, pause, "warmup_iterations=10").status == 0
+    [other] = {*tmp_path.glob("results/runs/allreduce/*/summary.json")} - {short}
+    told, without = content(short), content(other)
     assert told["iteration_time_s"] == pytest.approx(told["training_time_s"] / told["iterations"])
     assert told["iteration_time_s"] == pytest.approx(without["iteration_time_s"] + 20 / 40, abs=0.01)
     assert told["epoch_time_s"] == pytest.approx(told["training_time_s"] / 2)

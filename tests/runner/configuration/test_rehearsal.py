@@ -1,6 +1,7 @@
 """Before a launch, real samples go through the model, and a user's data, split and model are made twice."""
 
 import json
+import sys
 from pathlib import Path
 
 import numpy as np
@@ -41,7 +42,8 @@ PARTS = {"dataset": "data", "sampling": "split", "model": "model"}
 
 
 @pytest.fixture
-def project(tmp_path):
+def project(tmp_path, monkeypatch):
+    monkeypatch.delitem(sys.modules, "mine", raising=False)  # other tests have a module of this name
     resolve._prepared_dataset.cache_clear()  # the same name means other code in each test
     with provenance.code_from(tmp_path):
         yield tmp_path

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from distsgd.runner import main
+from distsgd.runner.configuration.data_fingerprint import load_checked
 from distsgd.runner.errors import ConfigError, RunFailedError
 from distsgd.runner.launchers.virtual import SideBySide
 from distsgd.runner.racing.candidates import Candidate
@@ -76,3 +77,30 @@ def test_only_a_method_that_raises_has_lost_its_run_in_a_race(by_method, monkeyp
     with contextlib.nullcontext() if by_method else pytest.raises(ConfigError, match="it broke"):
         track.run([Heat(Candidate("allreduce", "sgd", 0.1), 8)])
     assert [point.loss for point in track.results.values()] == [math.inf] * by_method
+
+
+OWN_CLASS = """
+from pathlib import Path
+import torch
+from distsgd.runner.data.dataset import InMemory
+
+class Data:
+    def __init__(self, path):
+        pair = torch.arange(128.0).view(64, 2) ** float(Path(path).read_text()), torch.arange(64) % 2
+        self.inner = InMemory(pair, pair, classes=2)
+
+    def __getattr__(self, name):
+        if name in ("fingerprint", "inner"):
+            raise AttributeError(name)
+        return getattr(self.inner, name)
+"""
+
+
+def test_a_run_of_a_later_round_refuses_edited_data_of_any_class():
+    Path("versioned.py").write_text(OWN_CLASS)
+    Path("value.txt").write_text("1")
+    line = "dataset=versioned:Data dataset.path=value.txt launcher=simulated nodes=2 gpus_per_node=1"
+    [(config, _)] = main.plan(main.parse(line.split()))
+    Path("value.txt").write_text("2")
+    with pytest.raises(RunFailedError, match="have changed"):
+        load_checked(config)
