@@ -17,7 +17,7 @@ __all__ = ["DistributedOptimizer", "Run", "run", "runs", "simulate"]
 __all__ += ["ConfigError", "DistsgdError", "LoopError", "RunFailedError"]
 __all__ += ["Algorithm", "Encoding", "Group", "Handle", "Mixing", "State", "Stepwise", "Topology", "Worker"]
 __all__ += ["Dataset", "InMemory", "Span"]
-_MODULES = {
+MODULES = {
     "algorithms.compression.encoding": ["Encoding"],
     "algorithms.stepwise": ["State", "Stepwise"],
     "algorithms.topology": ["Mixing", "Topology"],
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 else:  # type checkers would accept any name if they saw `__getattr__`
 
     def __getattr__(name: str) -> object:
-        for module, names in _MODULES.items():
+        for module, names in MODULES.items():
             if name in names:
                 if sys.platform == "win32" and module.startswith(("api.", "participant.")):
                     raise ImportError("distsgd does not run on native Windows; install it under WSL 2")

@@ -127,6 +127,7 @@ def _is_uninstalled(name: str) -> bool:
 def _is_installed(path: Path) -> bool:
     """Return whether an installer copied a released package here. After `pip install .`, a user's is still theirs."""
     is_site = bool({"site-packages", "dist-packages"} & {*path.parts})
+    packages: list[metadata.Distribution]
     if is_site:  # it has hundreds of records, but few name a folder
         packages = [metadata.PathDistribution(file.parent) for file in path.parent.glob("*.dist-info/direct_url.json")]
     else:
@@ -145,7 +146,7 @@ def _with_parents(name: str) -> Iterator[str]:
     """Yield `a.b.c`, `a.b` and `a`, because importing the first runs all three. A public name stands for its module."""
     top, _, inside = name.partition(".")
     if top == names.PACKAGE:
-        yield from (f"{top}.{module}" for module, public in distsgd._MODULES.items() if inside in public)
+        yield from (f"{top}.{module}" for module, public in distsgd.MODULES.items() if inside in public)
     if file := models.traits(name).file:
         yield f"{models.__name__}.{file}"
     while name and name != names.PACKAGE:

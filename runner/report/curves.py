@@ -153,12 +153,6 @@ def rising_curves(run: Run, judged_by: str | None, *against: str) -> tuple[list[
     return [[] if problem else [(x, y) for x, y in curve if not math.isnan(x + y)] for curve in curves], problem
 
 
-def spent_to(run: Run, target: float) -> tuple[float | None, float | None, str | None]:
-    """Return the seconds and bytes until the run first reached this top-1 or loss, and what is wrong with the file."""
-    spent, problem = costs_of_target(run, target)
-    return spent["time_to_target_s"], spent["bytes_to_target"], problem
-
-
 def costs_of_target(run: Run, target: float) -> tuple[dict[str, float | None], str | None]:
     """Return the values of TO_A_TARGET, and what is wrong with the file. They are infinite if the run missed it."""
     judged_by = run.values.get("judged_by")

@@ -27,7 +27,7 @@ def has_docstring(definition):
 
 def test_the_page_lists_the_exported_names():
     assert listed("distsgd") == sorted(distsgd.__all__)
-    assert {name for names in distsgd._MODULES.values() for name in names} <= {*distsgd.__all__} <= {*dir(distsgd)}
+    assert {name for names in distsgd.MODULES.values() for name in names} <= {*distsgd.__all__} <= {*dir(distsgd)}
     assert [name for name in distsgd.__all__ if not has_docstring(getattr(distsgd, name))] == []
 
 

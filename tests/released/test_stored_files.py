@@ -31,6 +31,7 @@ from distsgd.runner.runs.folder import RunFolder
 __all__ = ["server", "url"]
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow, pytest.mark.gate]
+UPGRADE_STEPS = {"batch_norm": ["evaluation.batch_norm=own"]}  # see CHANGELOG.md
 
 
 @pytest.fixture(autouse=True)
@@ -54,7 +55,7 @@ def stored_weights(rank):
 
 @pytest.mark.parametrize(("commit", "name"), [(commit, name) for commit in RELEASES for name in RUNS[commit]])
 def test_a_run_is_found_and_resumes_from_its_checkpoint(commit, name):
-    line = (*RUNS[commit][name], f"results_dir={name}")
+    line = (*RUNS[commit][name], f"results_dir={name}", *UPGRADE_STEPS.get(name, ()))
     [run] = Path(name).glob("runs/*/*/")
     whole = numbers(run)
     assert distsgd.Run(run).state == "finished"
