@@ -119,5 +119,6 @@ def _tokenizer_of(origin: Origin) -> str | None:
     if folder and hub.has_tokenizer(folder):
         note(f"the text is encoded with the tokenizer of {origin.name} (dataset.tokenizer)")
         return str(folder)
-    note(f"no tokenizer of {origin.name} was found, so the model gets BYTES as tokens; set dataset.tokenizer")
-    return None
+    problem = f"no tokenizer of {origin.name} was found, and other tokens would mean nothing to its weights"
+    remedy = "name its tokenizer's folder, or learn new tokens with dataset.vocabulary"
+    raise ConfigError("dataset.tokenizer", None, problem, remedy)

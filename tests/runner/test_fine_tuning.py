@@ -369,3 +369,13 @@ def test_a_loss_that_would_be_ignored_is_refused():
     configure(*typed, "model.penalty=0")
     with refused("model._target_", mentions="self.loss_function"):
         configure(*typed, "model.penalty=10")
+
+
+def loaded(folder: str):
+    return hf.AutoModelForCausalLM.from_pretrained(folder)
+
+
+def test_a_loaded_model_without_a_tokenizer_gets_no_bytes(tmp_path):
+    hf.GPT2LMHeadModel(hf.GPT2Config(vocab_size=300, n_embd=8, n_layer=1, n_head=1)).save_pretrained(tmp_path / "bare")
+    with refused("dataset.tokenizer", mentions="bare"):
+        configure("dataset=shakespeare", f"model={__name__}:loaded", f"model.folder={tmp_path / 'bare'}")
