@@ -178,6 +178,8 @@ def _words(key: str, value: Any) -> str:
         return EVALUATED.get(value, str(value))
     if key in ("nodes", "workers"):
         return f"{value} {key if value != 1 else key[:-1]}"
+    if key == "shards":
+        return str(value).replace("one", "one shard")
     if key == "clock":
         return f"{value} clock"
     if isinstance(value, bool):

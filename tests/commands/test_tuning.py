@@ -61,7 +61,17 @@ def test_no_final_run_follows_if_every_rate_diverges(tmp_path):
     line = "problem=quadratic launcher=simulated steps=500 lr=tune tuning.start=500 tuning.most_rates=3"
     assert "tuning.start" in typed(tmp_path, line, status=1).stdout
     assert summaries(tmp_path)[1] == []
-    assert "only tuning runs" in typed(tmp_path, "table", "experiments", status=1).stderr
+    assert "not tuned: every rate diverged" in typed(tmp_path, "table", "experiments", status=1).stdout
+
+
+@pytest.mark.slow
+def test_the_table_of_a_sweep_has_a_row_for_a_search_without_a_rate(tmp_path):
+    line = "-m problem=quadratic problem.L=1,1e6 launcher=simulated steps=100 lr=tune tuning.most_rates=3 seed=0,1"
+    typed(tmp_path, line, status=1)
+    [table] = tmp_path.glob("results/tables/*.csv")
+    for lines in (table.read_text().splitlines(), typed(tmp_path, "table --format csv", "experiments").lines):
+        rows = [(row["runs"], row["reason"]) for row in csv.DictReader(lines)]
+        assert rows == [("2", ""), ("0", "not tuned: every rate diverged")]
 
 
 @pytest.mark.slow
