@@ -133,7 +133,7 @@ def _of_data(config: Config, dataset: Dataset) -> tuple[str, str] | None:
     if fingerprint is None:
         return None
     pattern = "/".join(Path(str(config.dataset.get("root") or "")).parts[-2:])  # such as texts/*.txt
-    fallback = pattern or str(config.choices["dataset"])
+    fallback = pattern or str(chosen(config, "dataset"))
     short = Whole.of(fingerprint[:DIGITS], sampled(fingerprint)[:DIGITS])
     return next((path.resolve().name for path in (*named, *given)), fallback), short
 

@@ -27,7 +27,8 @@ def with_others(error: ConfigError, arguments: list[str], check: Callable[[list[
             check(words)
         except ConfigError as raised:
             another = as_config_error(raised)
-            if _culprits(another, words) or not _culprits(another, arguments):  # otherwise the removal caused it
+            is_caused = _culprits(another, arguments) and not _culprits(another, words)  # by the removal
+            if not is_caused and not (parts[-1].key.startswith("dataset") and "dataset=" in another.problem):
                 parts.append(another)
     combined = CommandLineError(first.key, first.value, first.problem, first.remedy)
     combined.parts, combined.args = parts, ("\n".join(_with_comma_advice(part, arguments) for part in parts),)

@@ -75,7 +75,9 @@ def remarks(config: Config, sampler: Sampler) -> Iterator[str]:
     """Say how many shards there are, and warn if a worker mixes several."""
     name = f"sampling={chosen(config, 'sampling')}"
     if isinstance(sampler, WorkerShards):
-        yield f"{name}: one shard for each of {config.workers} workers; `experiments split` draws their classes"
+        used, drawn = len(torch.cat(sampler.shards).unique()), sampler.iterations_per_epoch * config.global_batch_size
+        part = f", with only {used:,} samples in all, although an epoch draws {drawn:,}" * (used < 0.9 * drawn)
+        yield f"{name}: one shard for each of {config.workers} workers{part}; `experiments split` draws their classes"
     elif isinstance(sampler, OwnShards) and config.gpus_per_worker > 1 and config.workers > 1:
         yield (
             f"warning: {name} gives each process a shard, so a worker of {config.gpus_per_worker} processes mixes as "

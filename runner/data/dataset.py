@@ -150,7 +150,7 @@ class InMemory:
         self.may_hold_tokens = is_table and not images.is_floating_point() and mean is None and std is None
         white, mean, std, corrections = scale_of(images, white, mean, std, is_table)
         self.corrections = (*corrections, "channels_last") if given.was_transposed else corrections
-        self.statistics = mean, std
+        self.white, self.statistics = white, (mean, std)
         self._normalise: Normalisation | _AsTokens = Normalisation(white, mean, std).to(None, torch.float32)
 
     @property

@@ -111,7 +111,13 @@ def _searches(runs: Iterable[Run]) -> dict[Key, list[Run]]:
 
 def _search_of(run: Run) -> Key:
     """Return what the trials of a search have in common with its final runs."""
-    return *map(run.values.get, _SETUP), *sorted(_other_settings(run))
+    setup = [key for key in _SETUP if key != "epochs" or not _counts_steps(run)]
+    return *map(run.values.get, setup), *sorted(_other_settings(run))
+
+
+def _counts_steps(run: Run) -> bool:
+    """Return whether its epochs follow from its steps. A trial then has more, because it holds samples out."""
+    return any(part.startswith(("steps=", "tokens=")) for part in _other_settings(run))
 
 
 def _other_settings(run: Run) -> list[str]:
@@ -128,6 +134,9 @@ def _of_trials(trials: Sequence[Run], finals: Sequence[Run]) -> Run | None:
     others = [part for final in finals[:1] for part in final.values["settings"].split(", ")]
     settings = [*_other_settings(run), *(part for part in others if part.startswith(_OF_SEARCHES)), f"{key}={TUNE}"]
     known = run.known | {"settings": ", ".join(settings), "trial": None, "tuned": key, "seed": None}
+    if _counts_steps(run):
+        same_length = (each for each in finals if _other_settings(each) == _other_settings(run))
+        known["epochs"] = next((each.values["epochs"] for each in same_length), known["epochs"])
     return _untuned(run, known, trials)
 
 

@@ -115,6 +115,8 @@ class Run:
         values: Row = {"problem": "none" if self.timing_only else "supervised"} | rates_of(summary) | summary
         typed = re.search(r"problem\.(?:dtype|autocast)=(float64|bfloat16)", summary.get("settings") or "")
         values.setdefault("precision", typed[1] if typed else "float32")
+        if values.get("data") == "digits" and values.get("dataset"):  # the option that a user's dataset has replaced
+            values["data"] = values["dataset"]
         values["evaluated_model"] = values.get("evaluated_model") or "mean"
         if "diverged_at" not in summary and has_diverged(summary):
             values["diverged_at"] = diverged_since(read_evaluations(self)[0]) or summary.get("iterations") or 0

@@ -16,7 +16,7 @@ from torch import Tensor, nn
 from distsgd.core import weights_file
 from distsgd.models.layers import set_dropout_generator
 from distsgd.runner import data, hugging_face, preprocessing
-from distsgd.runner.data.dataset import Dataset
+from distsgd.runner.data.dataset import Dataset, InMemory
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.network import plain_network
 from distsgd.runner.problem import Problem
@@ -122,6 +122,9 @@ def _write(config: Config, model: nn.Module, dataset: Dataset, folder: Path, onl
         saved_model.remove(earlier)
     with tempfile.TemporaryDirectory(prefix=".model-", dir=folder) as scratch:
         about = {"shape": json.dumps(dataset.shape), "classes": json.dumps(int(dataset.classes))}
+        if isinstance(dataset, InMemory) and "token_rows" not in config.corrections:
+            mean, std = ([*map(float, each)] for each in dataset.statistics)
+            about["inputs"] = json.dumps({"white": float(dataset.white), "mean": mean, "std": std})
         stops = preprocessing.stops_with(model, dataset)  # transformers reads none from a folder of adapters
         portable = None if only_weights else hugging_face.portable(model, len(dataset.shape) == 1, merges=bool(stops))
         if portable is not None:

@@ -36,7 +36,7 @@ def keep(showcase: ModuleType, monkeypatch: pytest.MonkeyPatch, results: Path, p
 
 def timed(folder: Path, begun: float, ended: float) -> Run:
     """Write a run that began and ended at these times, in seconds."""
-    folder.mkdir(parents=True, exist_ok=True)
+    (folder / "log").mkdir(parents=True, exist_ok=True)
     environment = {"cpus": 2, "python": "3.11", "torch": "2", "platform": "Linux"}
     for name, content, at in (("environment.json", environment, begun), ("summary.json", {}, ended)):
         if not (folder / name).exists():

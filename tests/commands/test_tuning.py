@@ -47,6 +47,12 @@ def test_from_the_command_to_the_table_and_the_figures(tmp_path):
     assert [content(run / "summary.json")["seed"] for run in runs(tmp_path) if run not in before] == [2] * 3
 
 
+def test_a_finished_search_of_some_steps_leaves_no_row_without_a_result(tmp_path):
+    typed(tmp_path, "launcher=simulated nodes=2 gpus_per_node=1 steps=4 model.hidden=[4] lr=tune tuning.most_rates=3")
+    [row] = csv.DictReader(typed(tmp_path, "table --format csv", "experiments").lines)
+    assert not row["reason"]
+
+
 def test_a_search_from_far_too_high_ends_its_diverged_runs_early(tmp_path):
     line = "problem=quadratic launcher=simulated steps=2000 lr=tune tuning.start=100 tuning.factor=10"
     typed(tmp_path, f"{line} tuning.by=steps evaluation.stop_at=1e-3")

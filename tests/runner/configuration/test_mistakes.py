@@ -25,3 +25,11 @@ def test_the_combined_error_keeps_its_parts() -> None:
     combined = with_others(error, ["model.hidden=64", "epochs=0"], check)
     assert (combined.key, combined.value, combined.remedy) == ("model.hidden", 64, "write [64]")
     assert [part.key for part in combined.parts] == ["model.hidden", "epochs"]
+
+
+def test_a_model_is_not_judged_by_the_default_data() -> None:
+    def with_digits(words: list[str]) -> None:
+        raise ConfigError("model", "mine", "fails on images from dataset=digits")
+
+    error = ConfigError("dataset._target_", "mine.data", "has no channels")
+    assert with_others(error, ["dataset._target_=mine.data"], with_digits).parts == [error]

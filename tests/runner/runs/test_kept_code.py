@@ -96,12 +96,12 @@ def test_an_edited_built_in_module_makes_a_new_run_and_is_kept(module, edit, tmp
 
 
 def test_an_edit_concerns_only_the_runs_that_use_it(edit, write):
-    write("mine.py", method())
-    own = configure("algorithm=mine:Mine").code
+    write("kept.py", method())
+    own = configure("algorithm=kept:Mine").code
     edit("algorithms.local_sgd")
-    assert (configure("algorithm=allreduce").code, configure("algorithm=mine:Mine").code) == (None, own)
+    assert (configure("algorithm=allreduce").code, configure("algorithm=kept:Mine").code) == (None, own)
     edit("algorithms.stepwise")
-    assert configure("algorithm=mine:Mine").code != own
+    assert configure("algorithm=kept:Mine").code != own
 
 
 @pytest.mark.parametrize(
@@ -109,11 +109,11 @@ def test_an_edit_concerns_only_the_runs_that_use_it(edit, write):
     [("models.py", "models"), ("models/__init__.py", "models"), ("models/resnet.py", "models.resnet")],
 )
 def test_a_users_module_counts_although_it_is_named_like_ours(write, file, module):
-    write("mine.py", method(more=f"def unused():\n    from {module} import x"))
+    write("kept.py", method(more=f"def unused():\n    from {module} import x"))
     codes = set()
     for text in ("x = 1", "x = 22"):
         write(file, text)
-        codes.add(configure("algorithm=mine:Mine").code)
+        codes.add(configure("algorithm=kept:Mine").code)
     assert len(codes) == 2
 
 
@@ -127,21 +127,21 @@ def test_a_package_that_was_installed_from_a_folder_is_still_the_users(tmp_path,
 
 
 def test_a_run_without_fingerprints_belongs_to_the_code_that_first_finds_it(write, tmp_path):
-    write("mine.py", method())
-    config = configure("algorithm=mine:Mine", results_dir=tmp_path)
+    write("kept.py", method())
+    config = configure("algorithm=kept:Mine", results_dir=tmp_path)
     folder = finished(Config({key: value for key, value in config.items() if key != "code"}))
-    found = configure("algorithm=mine:Mine", results_dir=tmp_path)
+    found = configure("algorithm=kept:Mine", results_dir=tmp_path)
     assert (found.code, run_folder(found)) == (UNKNOWN, folder)
-    write("mine.py", method(more="EDITED = True"))
-    assert run_folder(configure("algorithm=mine:Mine", results_dir=tmp_path)) != folder
+    write("kept.py", method(more="EDITED = True"))
+    assert run_folder(configure("algorithm=kept:Mine", results_dir=tmp_path)) != folder
 
 
 def test_a_file_that_is_only_a_default_argument_is_refused(write):
-    write("mine.py", method(setting='path: str = "table.json"'))
+    write("kept.py", method(setting='path: str = "table.json"'))
     write("table.json", "[1]")
     with refused("algorithm.path", mentions="algorithm.path=table.json"):
-        configure("algorithm=mine:Mine")
-    assert configure(*settings(["algorithm=mine:Mine", "algorithm.path=table.json"])).data_fingerprint
+        configure("algorithm=kept:Mine")
+    assert configure(*settings(["algorithm=kept:Mine", "algorithm.path=table.json"])).data_fingerprint
 
 
 def test_each_version_of_the_users_files_is_kept_and_archived_without_secrets(write, tmp_path):
@@ -149,16 +149,16 @@ def test_each_version_of_the_users_files_is_kept_and_archived_without_secrets(wr
     write("helpers/__init__.py", 'api_key = "made-up-0123456789"')
     write("table.json", "[1]")
     for version, edges in (("first", "0 1\n1 2\n2 0\n"), ("second_", "0 1\n1 2\n")):
-        write("mine.py", method(more=f"import helpers  # {version}", setting="path: str = ''"))
+        write("kept.py", method(more=f"import helpers  # {version}", setting="path: str = ''"))
         write("graph.txt", edges)
-        lines = ["algorithm=mine:Mine", "algorithm.path=table.json"], ["algorithm=dpsgd", "topology=graph.txt"]
+        lines = ["algorithm=kept:Mine", "algorithm.path=table.json"], ["algorithm=dpsgd", "topology=graph.txt"]
         folders += [finished(configure(*settings([*line, "nodes=3"]), results_dir=results)) for line in lines]
     archives.write(tmp_path / "sent.tar.xz", results / "runs", folders, results)
     kept = {str(path.relative_to(results)): path.read_bytes() for path in results.glob("code/**/*.*")}
     with tarfile.open(tmp_path / "sent.tar.xz") as tar:
         assert {name: tar.extractfile(name).read() for name in tar.getnames() if name.startswith("code/")} == kept
     names = sorted(name.split("/", 2)[2] for name in kept)
-    assert names == ["algorithm/table.json", *sorted(2 * ["helpers/__init__.py", "mine.py", "topology/graph.txt"])]
+    assert names == ["algorithm/table.json", *sorted(2 * ["helpers/__init__.py", "kept.py", "topology/graph.txt"])]
     everything = b"".join(kept.values())
     assert (b"# first" in everything, b"# second" in everything, b"made-up" in everything) == (True, True, False)
 

@@ -1,5 +1,6 @@
 """A run keeps the model that it has evaluated: loaded by the user's own class, it has the score of the summary."""
 
+import json
 import tempfile
 from pathlib import Path
 
@@ -7,6 +8,7 @@ import pytest
 import torch
 from harness import configure
 from refusals import refused
+from safetensors import safe_open
 from safetensors.torch import load_file
 from saved_scores import VIRTUAL, assert_has_score, finished, no_room
 from torch import nn
@@ -15,12 +17,13 @@ import distsgd
 from distsgd.core import weights_file
 from distsgd.core.meeting.blobs import write_blob
 from distsgd.core.meeting.folder import Folder
-from distsgd.runner import main
+from distsgd.runner import data, main
 from distsgd.runner.launchers import shipping
 from distsgd.runner.launchers.planned_runs import PlannedRun
 from distsgd.runner.runs import checkpoints, saved_model
 from distsgd.runner.runs.files import write_json
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.training.simulated_run import simulate
 
 SHORT = f"model={__name__}:Tied device=cpu nodes=2 steps=7 batch_size=8 dataset.test_samples=50"
 
@@ -167,3 +170,14 @@ def test_other_files_and_half_a_model_are_not_taken(nodes, files):
     second.share_result()
     first.share_result()
     assert [*filter(Path.is_file, first.run.path.rglob("*"))] == [first.run.summary_file]
+
+
+def test_the_file_says_how_its_inputs_were_normalised(tmp_path):
+    config = configure("launcher=simulated", "nodes=2", "gpus_per_node=1", "steps=1", "save_model=true")
+    RunFolder(tmp_path).log_folder.mkdir()
+    simulate(config, tmp_path, torch.device("cpu"))
+    with safe_open(tmp_path / "model.safetensors", "pt") as file:
+        inputs = json.loads(file.metadata()["inputs"])
+    dataset = data.load(config.dataset)
+    by_hand = (dataset._test[0][:5] / inputs["white"] - inputs["mean"][0]) / inputs["std"][0]
+    torch.testing.assert_close(by_hand, next(iter(dataset.test_batches(5)))[0])
