@@ -6,7 +6,7 @@ import math
 import re
 from collections import deque
 from collections.abc import Mapping
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Any, NamedTuple
@@ -15,6 +15,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.nn.parameter import is_lazy
+from torch.overrides import TorchFunctionMode
 
 from distsgd.core.conf.build import build, locate
 from distsgd.core.torch_shortcuts import runs_again
@@ -234,20 +235,34 @@ def _has_statistics(model: nn.Module, before: Mapping[str, Tensor]) -> bool:
     return has_changed or any(getattr(layer, "running_mean", None) is not None for layer in model.modules())
 
 
+class _Lookups(TorchFunctionMode):
+    """Notes the indices with which a model looks up a table, if it has one for each value of its input."""
+
+    FUNCTIONS = ("embedding", "embedding_bag", "one_hot", "__getitem__", "index_select")
+
+    def __init__(self, values: int) -> None:
+        self.values = values
+        self.seen: list[Any] = []
+
+    def __torch_function__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        name = getattr(function, "__name__", "")
+        for each in args[name in self.FUNCTIONS[3:] :] if name in self.FUNCTIONS else ():
+            is_index = isinstance(each, Tensor) and each.dtype in (torch.int32, torch.int64)
+            if is_index and (name.startswith("embedding") or each.numel() == self.values):
+                self.seen.append(each.tolist())
+        return function(*args, **kwargs or {})
+
+
 @torch.no_grad()
 def _looks_up(model: nn.Module, rows: Tensor) -> bool:
-    """Return whether the values of these rows reach an embedding. One of positions gets the same for any rows."""
-    tables = [layer for layer in model.modules() if isinstance(layer, nn.Embedding | nn.EmbeddingBag)]
+    """Return whether the values of these rows are looked up in a table. One of positions gets the same for any rows."""
 
     def looked_up(inputs: Tensor) -> list[Any]:
-        seen: list[Any] = []
-        with ExitStack() as hooks, suppress(Exception):  # the trial reports a failure
-            for table in tables:
-                hooks.enter_context(table.register_forward_pre_hook(lambda _, given: seen.append(given[0].tolist())))
+        with _Lookups(inputs.numel()) as lookups, suppress(Exception):  # the trial reports a failure
             model(inputs)
-        return seen
+        return lookups.seen
 
-    return bool(tables) and looked_up(rows) != looked_up((rows == 0).long())
+    return looked_up(rows) != looked_up((rows == 0).long())
 
 
 @torch.no_grad()

@@ -9,6 +9,7 @@ import contextlib
 import hashlib
 import importlib.util
 import json
+import re
 import sys
 from collections.abc import Iterator
 from functools import cache, lru_cache
@@ -22,12 +23,13 @@ from distsgd import models
 from distsgd.core.conf import names
 from distsgd.core.conf.build import targets
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.identity import UNKNOWN, active_groups
+from distsgd.runner.identity import UNKNOWN, active_groups, flat
 from distsgd.runner.schema import Config
 
 BUILT_IN = Path(__file__).with_name("built_in.json")
 EXTENDED = ("algorithms", "models")  # a module that a user adds to these packages is not in BUILT_IN
 IN_EVERY_RUN = ("distsgd.runner.optimizer", "distsgd.runner.losses", "distsgd.runner.quadratics")
+BY_NAME = re.compile(rb"import_module|__import__")
 LIBRARIES = {"torch", "torchvision", "torchaudio", "torchgen", "functorch", "triton", "numpy", "scipy", "PIL"}
 """These are never the user's code, even when they are imported from the source tree in which they were built."""
 
@@ -66,6 +68,8 @@ def sources(config: Config) -> dict[str, Source]:
         if name not in found and (name in followed or is_own(name)) and (source := read(name)):
             found[name] = source
             waiting += _imports(name, source)
+            if name not in built_in() and BY_NAME.search(source.content):
+                waiting += _imports_by_name(name, source, config)
     return {name: source for name, source in found.items() if name in edited or name not in built_in()}
 
 
@@ -205,3 +209,14 @@ def _imports(name: str, source: Source) -> set[str]:
                 above = package[: len(package) - node.level + 1] if node.level else []
                 imports += [".".join([*above, *filter(None, [node.module]), alias.name]) for alias in node.names]
     return {parent for each in imports for parent in _with_parents(each)}
+
+
+def _imports_by_name(name: str, source: Source, config: Config) -> set[str]:
+    """Return what `importlib` may be asked for: the module's texts and the settings, also after "rules."."""
+    texts = {each.decode() for each in re.findall(rb"""(?<=["'])[\w.]+(?=["'{])""", source.content)}
+    groups = (config.get(group) or {} for group in active_groups(config))
+    words = texts | {value for group in groups for _, value in flat(group) if isinstance(value, str)}
+    prefixes = {"", f"{name.rpartition('.')[0]}.", *(text for text in texts if text.endswith("."))}
+    joined = (f"{prefix}{word.lstrip('.')}".lstrip(".") for prefix in prefixes for word in words)
+    valid = (each for each in joined if all(map(str.isidentifier, each.split("."))))
+    return {parent for each in valid for parent in _with_parents(each)} - {"__main__"}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import weakref
 from collections.abc import Callable
 from contextlib import closing, suppress
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 DIGITS = 6
+OF_OUTPUT = re.compile(r"log|out|save|cache|te?mp|results?|work")  # in the key of a folder
 MOST_READ = 2e9  # bytes of samples that a command reads to identify a class without files
 
 
@@ -128,14 +130,21 @@ def _of_data(config: Config, dataset: Dataset) -> tuple[str, str] | None:
         fingerprint = of_content(fingerprint, _of_files(named, results_dir))
     own = own_targets(config)
     groups = [config[group] for group in GROUPS if group != "dataset" and own.intersection(targets(config.get(group)))]
-    if given := tuple(path for group in groups for path in _paths(group) if path.is_file()):
-        fingerprint = of_content(fingerprint, _of_files(given))
+    if given := tuple(path for group in groups for path in _inputs(group, results_dir)):
+        fingerprint = of_content(fingerprint, _of_files(given, results_dir if any(map(Path.is_dir, given)) else None))
     if fingerprint is None:
         return None
     pattern = "/".join(Path(str(config.dataset.get("root") or "")).parts[-2:])  # such as texts/*.txt
     fallback = pattern or str(chosen(config, "dataset"))
     short = Whole.of(fingerprint[:DIGITS], sampled(fingerprint)[:DIGITS])
     return next((path.resolve().name for path in (*named, *given)), fallback), short
+
+
+def _inputs(node: dict[str, Any], results_dir: Path) -> list[Path]:
+    """Return the files that the settings of a user's part name, and the folders that are not for its output."""
+    inputs = {key: value for key, value in flat(node) if not OF_OUTPUT.search(key)}
+    folders = {path for path in _paths(inputs) if os.path.isdir(path) and path != results_dir}  # noqa: PTH112
+    return [path for path in _paths(node) if path in folders or os.path.isfile(path)]  # noqa: PTH113
 
 
 def _named(config: Config) -> tuple[Path, ...]:

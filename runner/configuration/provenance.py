@@ -100,7 +100,9 @@ def keep_files(config: Config) -> None:
         for key, value in flat(config.get(group) or {}):
             is_input = isinstance(value, str) and not secrets.is_name(key.removesuffix("_file").removesuffix("_path"))
             if is_input and os.path.isfile(path := Path(value).expanduser()) and path.stat().st_size <= LARGEST_KEPT:  # noqa: PTH113
-                kept_files.keep(results_dir, fingerprint, {f"{group}/{path.name}": path.read_bytes()})
+                content = path.read_bytes()
+                if not secrets.are_listed_in(content.decode("latin-1")):
+                    kept_files.keep(results_dir, fingerprint, {f"{group}/{path.name}": content})
 
 
 def check(config: Config) -> None:

@@ -10,6 +10,7 @@ from distsgd.runner.errors import ConfigError, require
 
 COLOURS = (1, 3, 4)  # the channels of grey, RGB and RGBA images
 PARTS = ("training", "test")
+FINE_COLUMNS, FINE_VALUES = 4, 40  # so many columns with so many values each allow millions of samples
 
 
 class Arrays(NamedTuple):
@@ -171,10 +172,13 @@ def leaked(train: tuple[Tensor, Tensor], test: tuple[Tensor, Tensor]) -> int:
     """Count the test samples that are training samples too. Return 0 if chance explains that many.
 
     A table with few distinct rows repeats them by chance, but then it does so within the training set too.
+    Samples with many fine values repeat only if somebody has copied them, as in oversampling.
     """
-    known, counts = np.unique(_keys(*train), return_counts=True)
+    known, firsts, counts = np.unique(_keys(*train), return_index=True, return_counts=True)
     size, found = len(test[1]), int(np.isin(_keys(*test), known).sum())
-    by_chance = size * counts[counts > 1].sum() / counts.sum()
+    columns = train[0][torch.from_numpy(firsts[:1000])].detach().cpu().flatten(1).float().sort(0).values
+    fine_columns = int(((columns.diff(dim=0) != 0).sum(0) >= FINE_VALUES).sum())
+    by_chance = 0 if fine_columns >= FINE_COLUMNS else size * counts[counts > 1].sum() / counts.sum()
     return found if found > by_chance + 3 * by_chance**0.5 + 0.05 * size + 2 else 0
 
 

@@ -9,12 +9,14 @@ import re
 import signal
 import sys
 import traceback
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import torch
 
+from distsgd.core.conf import secrets
 from distsgd.runner.configuration import provenance, run_variables
 from distsgd.runner.errors import DataError, HaltedError, RunFailedError, UnwritableError
 from distsgd.runner.machine.halting import SIGNALS
@@ -59,6 +61,7 @@ def main_rank(folder: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> HaltedEr
     os.dup2(log.fileno(), sys.stderr.fileno())
     for stream in (sys.stdout, sys.stderr):  # the log is UTF-8 on any terminal
         stream.reconfigure(encoding="utf-8")  # type: ignore[union-attr]
+        stream.write = partial(_write_without_secrets, stream.write)  # type: ignore[method-assign]
     faulthandler.register(signal.SIGTERM, log, chain=True)  # log a traceback if this rank is terminated
     try:
         config, own = run.config(), apart(run.path)
@@ -90,6 +93,11 @@ def main_rank(folder: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> HaltedEr
             os._exit(1)  # exit status 0 would pass for success
         raise
     return None
+
+
+def _write_without_secrets(write: Callable[[str], int], text: str) -> int:
+    write(secrets.removed(text))
+    return len(text)
 
 
 def _record_variables(config: Config, run: RunFolder, rank: int) -> None:

@@ -1,6 +1,8 @@
 """Build a topology, and check that it suits the method."""
 
+import contextlib
 import inspect
+import math
 import traceback
 from fractions import Fraction
 from functools import partial
@@ -8,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from distsgd.algorithms.topologies import sequence
-from distsgd.algorithms.topology import Graph, Mixing, Phases, Topology, check_limits, parents
+from distsgd.algorithms.topology import MOST_EDGES, Graph, Mixing, Phases, Topology, check_limits, parents
 from distsgd.core.conf.build import Node, build, locate
 from distsgd.core.graphs.naming import file_name, is_file
 from distsgd.core.graphs.objects import as_topology
@@ -61,6 +63,8 @@ def _called(node: Node, size: int, name: str) -> tuple[object, str]:
     settings = dict(node)
     takes_weights = "weights" in parameters or any(each.kind is each.VAR_KEYWORD for each in parameters.values())
     weights = "auto" if takes_weights else settings.pop("weights", "auto")
+    if arguments and str(node["_target_"]).startswith("networkx"):
+        _refuse_huge(settings, size, name)
     try:
         return build(settings, "topology", *arguments), weights
     except ConfigError:
@@ -69,6 +73,22 @@ def _called(node: Node, size: int, name: str) -> tuple[object, str]:
         last = traceback.extract_tb(error.__traceback__)[-1]
         problem = f"fails with {type(error).__name__}: {error} ({Path(last.filename).name}, line {last.lineno})"
         raise ConfigError("topology", name, problem) from error
+
+
+def _refuse_huge(settings: Node, size: int, name: str) -> None:
+    """Try a generator of NetworkX on fewer workers, because it cannot be stopped once it builds a huge graph."""
+
+    def tried(workers: int) -> tuple[int, int]:
+        with contextlib.suppress(Exception):  # its settings may not fit so few; the real call reports other errors
+            graph = build(settings, "topology", workers)
+            return len(graph), graph.number_of_edges() * (1 if graph.is_directed() else 2)
+        return workers, 0
+
+    if size > 8 and (nodes := tried(8)[0]) > 3 * 8:
+        problem = f"its first argument is not the number of workers: 8 gives {nodes} nodes"
+        raise ConfigError("topology", name, problem, "set that argument, as in topology.n=5")
+    if size**2 > MOST_EDGES and (fewer := tried(250)[1]) > 250 and (more := tried(500)[1]):
+        check_limits(size, round(0.8 * more * (size / 500) ** min(2, math.log2(more / fewer))))  # 0.8 allows for chance
 
 
 def make_schedule(

@@ -11,15 +11,21 @@ NAME = re.compile(
     re.IGNORECASE,
 )
 """The name of a variable or a setting that holds a secret."""
+_SUGGESTS = re.compile(
+    r"(^|[_.])(secrets?|token|password|pwd|pass|pat|key|auth|credentials?|connection)($|_)", re.IGNORECASE
+)
+"""Such a name holds a secret only if its value looks random."""
 OF_TEXT = re.compile(r"(^|[_.])([bc]os|eos|eot|end|start|stop|pad|unk|mask|sep|cls|special)_token$", re.IGNORECASE)
 REFERENCE = re.compile(r"\$\{oc\.env:\s*(\w+)\s*(?:,[^{}]*)?\}")
 SHORTEST = 12  # a shorter value may be part of a setting by chance
 _SELF_EVIDENT = re.compile(
     r"(?<=://)[^/@\s:'\"]*:[^/@\s'\"${]+(?=@)"  # a URL's user and password
     r"|(?:(?<=[?&]token=)|(?<=[?&]access_token=)|(?<=[?&]sig=)|(?<=Signature=))[\w%.+/=-]{12,}"
+    r"|(?<=Bearer )(?=\S*\d)[\w.+/=-]{16,}"
     r"|\b(?:hf|ghp|gho|github_pat|wandb_v1)_(?=\w*[A-Z])[A-Za-z0-9]{20,}\w*"
 )
-_ASSIGNED = re.compile(r"""\b(\w{1,80})["'\]]*\s*(?::\s*str\s*)?[=:]\s*["']([^\s"'{$]{12,})["']""")
+_ASSIGNED = re.compile(r"""\b(\w{1,80})["'\]]*\s*(?::\s*str\s*)?[=:]\s*["']([^\s"'{$]+)["']""")
+_LINE = re.compile(r"""(?m)^[ \t]*(?:export )?([\w.]{1,80})[ \t]*[=:][ \t]*["']?([^\s"']+)""")
 
 
 def is_name(name: str) -> bool:
@@ -30,9 +36,13 @@ def is_name(name: str) -> bool:
 def is_kept_out(variable: str, key: str = "") -> bool:
     """Return whether a variable holds a secret, so that the setting `key` may have only a reference to it."""
     value = os.environ.get(variable, "")
-    is_key = variable.upper().endswith(("_KEY", "_PAT", "_PASS")) and re.fullmatch(r"(?=.*\d).{16,}", value)
+    is_key = (_SUGGESTS.search(variable) or _SUGGESTS.search(key)) and _looks_random(value)
     is_named = (is_name(variable) or is_name(key)) and not _is_harmless(value)
     return bool(is_key or is_named or _SELF_EVIDENT.search(value))
+
+
+def _looks_random(value: str) -> bool:
+    return bool(re.fullmatch(r"(?=.*\d)(?=.*[A-Za-z])[^/~.]\S{15,}", value.strip()))
 
 
 def _is_harmless(value: str) -> bool:
@@ -64,7 +74,18 @@ def removed(text: str) -> str:
         if len(value := value.strip()) >= SHORTEST and value in text and is_kept_out(name):
             text = text.replace(value, f"${{oc.env:{name}}}")
     text = _SELF_EVIDENT.sub("REMOVED", text)
-    return _ASSIGNED.sub(lambda found: found[0].replace(found[2], "REMOVED") if is_name(found[1]) else found[0], text)
+    return _ASSIGNED.sub(lambda found: found[0].replace(found[2], "REMOVED") if _assigns(found) else found[0], text)
+
+
+def _assigns(found: re.Match[str]) -> bool:
+    name, value = found.groups()
+    is_random = _SUGGESTS.search(name) and _looks_random(value) and "<" not in value  # unlike a tokenizer's marks
+    return bool(is_random or (is_name(name) and "passw" in name.lower() and value != name))
+
+
+def are_listed_in(text: str) -> bool:
+    """Return whether a file of settings, such as .env, has a secret."""
+    return any(map(_assigns, _LINE.finditer(text)))
 
 
 def filled_in(key: str, value: Any) -> Any:
@@ -78,7 +99,7 @@ def filled_in(key: str, value: Any) -> Any:
 
     def secret(reference: re.Match[str]) -> str:
         name = reference[1]
-        is_missing = name not in os.environ and (is_name(key) or is_name(name) or name.endswith("_KEY"))
+        is_missing = name not in os.environ and any(is_name(each) or _SUGGESTS.search(each) for each in (key, name))
         require(not is_missing, key, value, f"needs the environment variable {name}", "export it in your shell")
         return os.environ[name] if is_kept_out(name, key) else reference[0]
 

@@ -5,6 +5,7 @@ import math
 import numpy as np
 import pytest
 import torch
+from harness import configure
 from hypothesis import given
 from hypothesis import strategies as st
 from refusals import refused
@@ -97,3 +98,16 @@ def test_every_form_of_a_graph_is_limited(monkeypatch, tmp_path):
 def test_a_sparse_matrix_is_read_like_the_dense_one(values):
     dense = np.reshape(values, (math.isqrt(len(values)), -1)).astype(float)
     assert links_in(torch.tensor(dense).to_sparse()) == links_in(dense)
+
+
+@pytest.mark.parametrize(
+    ("line", "fact"),
+    [
+        ("topology=networkx:complete_graph nodes=20000", "edges"),
+        ("topology=networkx:erdos_renyi_graph +topology.p=0.5 +topology.seed=0 nodes=20000", "edges"),
+        ("topology=networkx:hypercube_graph nodes=32", "256 nodes"),
+    ],
+)
+def test_a_huge_graph_of_networkx_is_refused_before_it_is_built(line, fact):
+    with refused("topology", mentions=fact):
+        configure("algorithm=dpsgd", "launcher=simulated", "problem=none", "gpus_per_node=1", *line.split())

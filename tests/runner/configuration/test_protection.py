@@ -36,6 +36,8 @@ def with_data(*words):
     [
         ("HF_TOKEN", "dataset.token=${oc.env:HF_TOKEN}"),
         ("HF_TOKEN", "dataset.token=${oc.env:HF_TOKEN,null}"),
+        ("HF_TOKEN_READ", "dataset.column=${oc.env:HF_TOKEN_READ}"),
+        ("DB_PWD", "dataset.column=${oc.env:DB_PWD}"),
         ("MINE", "dataset.token=${oc.env:MINE}"),
         ("OPENAI_KEY", "dataset.url='https://example.org/a?k=${oc.env:OPENAI_KEY}'"),
         ("DB_PASSWORD", "dataset.headers={a:['x ${oc.env:DB_PASSWORD}']}"),
@@ -96,7 +98,11 @@ def test_a_secret_is_removed_from_any_text(before, after):
 
 def test_a_program_loses_only_its_secrets():
     kept = 'eos_token = "<|end_of_text|>"\ntoken = os.environ["HF_TOKEN"]\nurl = f"https://{me}:{word}@example.org"\n'
+    kept += 'first_token = "<|reserved_special_token_0|>"\nsort_key = "label_of_the_sample"\n'
     assert secrets.removed(kept) == kept
+    assert (
+        secrets.removed(f'password = "hunter2"; h = "Bearer {VALUE}"') == 'password = "REMOVED"; h = "Bearer REMOVED"'
+    )
     assert secrets.removed(f'load(api_key="{VALUE}")') == 'load(api_key="REMOVED")'
 
 

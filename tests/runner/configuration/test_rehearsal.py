@@ -226,3 +226,16 @@ def test_each_worker_gets_its_saved_shard(tmp_path, key, share):
     assert [{*(shard // 100).tolist()} for shard in sampler.shards] == [{worker} for worker in range(12)]
     with refused("sampling", mentions=("12 shards for 4 workers", "nodes")):
         configure(*typed, "nodes=4")
+
+
+class Indexed(torch.nn.Module):
+    def __init__(self, classes):
+        super().__init__()
+        self.table = torch.nn.Parameter(torch.zeros(100, classes))
+
+    def forward(self, rows):
+        return self.table[rows.flatten(1).long()].sum(1)
+
+
+def test_a_table_that_is_indexed_gets_the_token_numbers_too():
+    assert "token_rows" in configure(*WORDS, f"model={__name__}:Indexed").corrections

@@ -6,11 +6,12 @@ import tarfile
 from pathlib import Path
 
 import pytest
+from commandline import finish, start
 from harness import configure
 from refusals import refused
 from update_built_in import digests_now
 
-from distsgd.runner.configuration import code_fingerprint, provenance
+from distsgd.runner.configuration import code_fingerprint, data_fingerprint, provenance
 from distsgd.runner.configuration.typed import settings
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.identity import UNKNOWN, identity
@@ -186,3 +187,43 @@ def test_an_error_is_stored_without_its_secret(tmp_path, monkeypatch):
     run.write_error(0, text, text)
     run.write_state("failed", text)
     assert not [path for path in Path(tmp_path).rglob("*.json") if "made-up" in path.read_text()]
+
+
+def test_a_file_of_settings_with_a_secret_is_not_kept(write, tmp_path):
+    write("kept.py", method(setting="path: str = ''"))
+    write(".env", "WANDB_API_KEY=made-up-0123456789\n")
+    finished(configure(*settings(["algorithm=kept:Mine", "algorithm.path=.env"]), results_dir=tmp_path / "results"))
+    assert [path.name for path in tmp_path.glob("results/code/*/**/*") if path.is_file()] == ["kept.py"]
+
+
+@pytest.mark.parametrize(("key", "counts"), [("folder", True), ("log_dir", False)])
+def test_a_folder_that_a_setting_names_counts_unless_it_is_for_output(write, key, counts):
+    write("kept.py", method(setting=f"{key}: str = ''"))
+    identities = set()
+    for text in ("1", "22"):
+        write("tables/a.txt", text)
+        data_fingerprint._of_files.cache_clear()
+        identities.add(identity(configure(*settings(["algorithm=kept:Mine", f"algorithm.{key}=tables"]))))
+    assert len(identities) == 1 + counts
+
+
+@pytest.mark.parametrize(("file", "name"), [("first.py", "self.rule"), ("rules/second.py", 'f"rules.{self.rule}"')])
+def test_a_module_that_is_imported_by_its_name_counts(write, file, name):
+    more = f"import importlib\ndef rule_of(self):\n    return importlib.import_module({name})"
+    write("kept.py", method(more=more, setting="rule: str = 'first'"))
+    codes = set()
+    for text in ("F = 1", "F = -10"):
+        write(file, text)
+        codes.add(configure(*settings(["algorithm=kept:Mine", "algorithm.rule=second"])).code)
+    assert len(codes) == 2
+
+
+@pytest.mark.multiproc
+def test_a_log_has_no_secret(write, tmp_path):
+    write(
+        "kept.py", method(setting="token: str = ''").replace("s.k += 1", "print(self.token); raise OSError(self.token)")
+    )
+    line = "algorithm=kept:Mine", "algorithm.token=${oc.env:HF_TOKEN}", "launcher=simulated", "nodes=1", "steps=1"
+    assert finish(start(*line, cwd=tmp_path, HF_TOKEN="made-up-0123456789")).status == 1
+    [log] = tmp_path.glob("results/runs/*/*/log/*.log")
+    assert ("HF_TOKEN" in log.read_text(), "made-up" in log.read_text()) == (True, False)
