@@ -258,7 +258,8 @@ def _looks_up(model: nn.Module, rows: Tensor) -> bool:
     """Return whether the values of these rows are looked up in a table. One of positions gets the same for any rows."""
 
     def looked_up(inputs: Tensor) -> list[Any]:
-        with _Lookups(inputs.numel()) as lookups, suppress(Exception):  # the trial reports a failure
+        lookups = _Lookups(inputs.numel())
+        with lookups, suppress(Exception):  # the trial reports a failure
             model(inputs)
         return lookups.seen
 
