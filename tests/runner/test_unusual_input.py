@@ -88,7 +88,7 @@ def test_the_predictions_for_ones_own_rows_have_no_formula(monkeypatch, capsys):
     ("typed", "subject", "fact"),
     [
         ("plan nodes=4097", "nodes=4097", "4,096"),
-        ("plan ++nodes=1000000", "nodes=1000000", "4,096"),
+        ("plan ++nodes=100000", "nodes=100000", "4,096"),
         ("plan nodes:1", "nodes=1", "2 or more"),
         ("plan nodes=range(2,1000000)", "nodes=", "sweep"),
         ("plan cluster.inter.bandwidth=100 --parameters 30M --seconds 1", "cluster.inter.bandwidth", "1e5"),
