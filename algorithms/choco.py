@@ -14,7 +14,6 @@ from typing import ClassVar
 
 import torch
 
-from distsgd.algorithms.dpsgd import exchange_with_neighbours
 from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.worker import Symbols, Vector, Worker
 from distsgd.errors import ConfigError
@@ -55,7 +54,7 @@ class Choco(Stepwise):
         x = worker.descend(s.x, await worker.gradient(s.x))
         W, i = worker.graph.at(0), worker.rank
         sent = worker.compressed(x - s.y)
-        received = await exchange_with_neighbours(worker, W, *sent)
+        received = await worker.exchange(dict.fromkeys(W.outgoing[i], sent), W.incoming[i], like=sent)
         own = worker.expanded(sent, x)
         y, mixed = s.y + own, torch.add(s.mixed, own, alpha=W.own[i])
         for j, payload in received.items():

@@ -14,7 +14,6 @@ from dataclasses import dataclass
 
 import torch
 
-from distsgd.algorithms.dpsgd import combine, exchange_with_neighbours
 from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.topology import ROUNDING, Topology, matrix
 from distsgd.algorithms.worker import Vector, Worker
@@ -49,8 +48,7 @@ class D2(Stepwise):
     async def step(self, worker: Worker, s: State) -> None:
         h = worker.descend(s.x, await worker.gradient(s.x))
         sent = h if s.c is None else h + s.c
-        W = worker.graph.at(s.k)
-        mixed = combine(worker, W, sent, await exchange_with_neighbours(worker, W, sent))
+        mixed = await worker.mix(sent, worker.graph.at(s.k))
         s.x = (mixed + sent) / 2 if self.lazy else mixed
         s.c = s.x - h
         s.k += 1

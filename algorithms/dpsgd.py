@@ -16,11 +16,8 @@ from dataclasses import dataclass, field
 from fractions import Fraction
 from typing import ClassVar, Literal
 
-import torch
-
 from distsgd.algorithms.stepwise import State, Stepwise
-from distsgd.algorithms.topology import Mixing
-from distsgd.algorithms.worker import Handle, Payload, Vector, Worker
+from distsgd.algorithms.worker import Worker
 from distsgd.errors import require
 
 
@@ -58,53 +55,10 @@ class DPSGD(Stepwise):
         if (s.k + 1) % self.period:
             s.x = worker.descend(s.x, await worker.gradient(s.x))
         elif self.order == "adapt_with_combine":
-            neighbours = exchange_with_neighbours(worker, W, s.x)
+            mixed = worker.mix(s.x, W)
             g = await worker.gradient(s.x)
-            x = worker.descend(s.x, g)
-            # Compute X W + (x - X) in one pass over each vector, by subtracting 1 from the worker's own weight.
-            s.x = combine(worker, W, s.x, await neighbours, onto=x)
+            s.x = await mixed.onto(worker.descend(s.x, g))
         else:
             g = await worker.gradient(s.x)
-            x = worker.descend(s.x, g)
-            exchange = _exchange_in_turns if self.in_turns else exchange_with_neighbours
-            s.x = combine(worker, W, x, await exchange(worker, W, x))
+            s.x = await worker.mix(worker.descend(s.x, g), W, self.in_turns)
         s.k += 1
-
-
-def exchange_with_neighbours(worker: Worker, W: Mixing, *vectors: Vector) -> Handle[dict[int, Payload]]:
-    """Send the vectors to all neighbours, in one message per neighbour."""
-    i = worker.rank
-    return worker.exchange(dict.fromkeys(W.outgoing[i], vectors), W.incoming[i], like=vectors)
-
-
-async def _exchange_in_turns(worker: Worker, W: Mixing, x: Vector) -> dict[int, Payload]:
-    """First the messages to higher ranks travel, and then those to lower ranks."""
-    i, received = worker.rank, dict[int, Payload]()
-    for goes_up in (True, False):
-        outgoing = {j: (x,) for j in W.outgoing[i] if (j > i) == goes_up}
-        received |= await worker.exchange(outgoing, [j for j in W.incoming[i] if (j < i) == goes_up], like=(x,))
-    return {j: received[j] for j in W.incoming[i] if j in received}
-
-
-def combine(
-    worker: Worker,
-    W: Mixing,
-    x: Vector,
-    received: dict[int, Payload],
-    *,
-    onto: Vector | None = None,
-    place: int = 0,
-) -> Vector:
-    """Return column i of X W, summed in rank order. With `onto`, return that of X W - X + onto.
-
-    The worker takes over the weight of a neighbour that is gone. This is our choice: the paper has no failures.
-
-    Args:
-        place: the index of x_j in each message.
-    """
-    i = worker.rank
-    own = W.own[i] + sum(w for j, w in W.incoming[i].items() if j not in received)
-    mixed = own * x if onto is None else torch.add(onto, x, alpha=own - 1)
-    for j, vectors in received.items():
-        mixed.add_(vectors[place], alpha=W.incoming[i][j])  # safe in place: `mixed` is a new tensor
-    return mixed

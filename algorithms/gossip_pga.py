@@ -8,7 +8,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar
 
-from distsgd.algorithms.dpsgd import combine, exchange_with_neighbours
 from distsgd.algorithms.stepwise import State, Stepwise
 from distsgd.algorithms.worker import Symbols, Worker
 from distsgd.errors import ConfigError
@@ -40,4 +39,4 @@ class GossipPGA(Stepwise):
         if s.k % self.period == 0:
             s.x = await worker.all_reduce(x, worker.everyone)
         else:
-            s.x = combine(worker, W, x, await exchange_with_neighbours(worker, W, x))
+            s.x = await worker.mix(x, W)

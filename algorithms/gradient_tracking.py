@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from distsgd.algorithms.dpsgd import combine, exchange_with_neighbours
 from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.worker import Vector, Worker
 
@@ -38,9 +37,8 @@ class GradientTracking(Stepwise):
         g = await worker.gradient(s.x)
         y = g if s.y is None or s.g is None else s.y + (g - s.g)
         x = worker.descend(s.x, y)
-        W = worker.graph.at(s.k)
-        received = await exchange_with_neighbours(worker, W, x, y)
-        s.x, s.y, s.g = combine(worker, W, x, received), combine(worker, W, y, received, place=1), g
+        s.x, s.y = await worker.mix((x, y), worker.graph.at(s.k))
+        s.g = g
         s.k += 1
 
     def replace(self, s: State, x: Vector) -> None:

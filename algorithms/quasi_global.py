@@ -14,7 +14,6 @@ from dataclasses import dataclass
 
 import torch
 
-from distsgd.algorithms.dpsgd import combine, exchange_with_neighbours
 from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.worker import Vector, Worker
 from distsgd.errors import ConfigError
@@ -54,8 +53,7 @@ class QuasiGlobal(Stepwise):
         g = worker.prepared(s.x, await worker.gradient(s.x))
         lr = worker.lr
         x = worker.descend(s.x, g if s.m is None else torch.add(g, s.m, alpha=self.beta), prepared=True)
-        W = worker.graph.at(s.k)
-        x = combine(worker, W, x, await exchange_with_neighbours(worker, W, x))
+        x = await worker.mix(x, worker.graph.at(s.k))
         if lr > 0:
             moved = (s.x - x) * ((1 - self.beta) / lr)
             s.m = moved if s.m is None else torch.add(moved, s.m, alpha=self.beta)

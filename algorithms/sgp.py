@@ -85,17 +85,8 @@ class SGP(Stepwise):
 
     async def _push(self, worker: Worker, s: State, P: Mixing) -> None:
         """Send this worker's shares, and add the messages that are due."""
-        i = worker.rank
-        kept, out = P.own[i], P.outgoing[i]
-        if absent := worker.absent:  # our choice: keep their shares, or w would shrink until the steps explode
-            kept += sum(p for j, p in out.items() if j in absent)
-            out = {j: p for j, p in out.items() if j not in absent}
-        share = {p: (p * s.x, p * s.w) for p in out.values() if p != kept}
-        s.x *= kept  # safe in place: `descend` returned a new vector. On a regular graph it is also the message.
-        s.w *= kept
-        share[kept] = like = s.x, s.w
-        outgoing: dict[int, Payload] = {j: share[p] for j, p in out.items()}
-        s.in_flight.append((s.k, worker.exchange(outgoing, P.incoming[i], like)))
+        s.x, s.w, shares = worker.push(s.x, s.w, P)
+        s.in_flight.append((s.k, shares))
 
         # Select the due messages once, because `arrived` can change at any time.
         due = [(k, m) for k, m in s.in_flight if self.is_due(s.k - k, m)]
@@ -111,7 +102,7 @@ class SGP(Stepwise):
         worker.merged(s.k - k)
         for x, w in received.values():
             s.x = worker.update(operator.add, s.x, x)
-            s.w += w
+            s.w = s.w + w
 
     async def settle(self, worker: Worker, s: State) -> bool:
         """Add the messages that are still in flight, so that no mass is lost."""
@@ -122,7 +113,7 @@ class SGP(Stepwise):
 
     def iterate(self, s: State) -> Vector:
         """Return the de-biased iterate z."""
-        if self.biased or s.w == 1.0:
+        if self.biased or (isinstance(s.w, float) and s.w == 1.0):  # a stack of workers may have a column
             return s.x
         if s.z is None:
             s.z = s.x / s.w

@@ -15,8 +15,8 @@ on a virtual cluster, and the algorithm cannot tell which. For a synchronous met
 loop, and you write only the step.
 
 Iterates and gradients are flat vectors of shape (d,). They are copy-on-write: you may change a vector in place after
-you have sent, yielded or received it, and nobody else sees the change. There is one exception: changing x between
-`gradient(x)` and its `await` raises an error. Avoid changes through `x.data` or NumPy views, which cannot be detected.
+you have sent, yielded or received it, and nobody else sees the change. But changing x between `gradient(x)` or
+`mix(x, W)` and its `await` raises an error. Avoid changes through `x.data` or NumPy views, which cannot be detected.
 
 To save memory, a method can give up vectors that it no longer needs: see `update`, `average`, `stored` and `kept`. If
 its class declares `reuses_memory`, real processes then write the results over them. The numbers stay the same.
@@ -25,13 +25,23 @@ its class declares `reuses_memory`, real processes then write the results over t
 from __future__ import annotations
 
 import random
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Coroutine, Generator, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Coroutine,
+    Generator,
+    Mapping,
+    Sequence,
+)
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple, Protocol, TypeVar
 
 from torch import Tensor
 
-from distsgd.algorithms.topology import Graph
+from distsgd.algorithms.topology import Graph, Mixing
 
 Vector = Tensor
 """A flat vector of shape (d,)."""
@@ -53,6 +63,13 @@ class Handle(Protocol[T_co]):
     def arrived(self) -> bool: ...
 
     def __await__(self) -> Generator[Any, Any, T_co]: ...
+
+
+class Mixed(Handle[Any], Protocol):
+    """A round of gossip that is under way. `await` it for this worker's new vector."""
+
+    def onto(self, y: Vector) -> Awaitable[Vector]:
+        """Await this instead for y + (mixed - x), which takes one pass over each vector."""
 
 
 @dataclass(frozen=True)
@@ -245,6 +262,19 @@ class Worker(Protocol):
 
         All payloads of one exchange must have the same layout. Pass an example as `like` if a worker may have nothing
         to send. The result has the order of `incoming`. It omits senders that died or whose message was lost.
+        """
+
+    def mix(self, x: Vector | tuple[Vector, ...], W: Mixing, in_turns: bool = False) -> Mixed:
+        """Send x to the neighbours now. Await it for the mean of their vectors and x, with the weights of W.
+
+        The vectors of a tuple travel in one message. The worker takes over the weight of a neighbour that is gone.
+        With `in_turns`, one end of each link sends and then the other, and only once this is awaited.
+        """
+
+    def push(self, x: Vector, w: float, P: Mixing) -> tuple[Vector, float, Handle[dict[int, Payload]]]:
+        """Split x and its push-sum weight w by this worker's column of P, and send the shares. This gives up x.
+
+        Return the worker's own shares of both, and a handle for those that it receives.
         """
 
     def all_reduce(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:

@@ -245,7 +245,8 @@ def clipped(g: Tensor, longest: float) -> Tensor:
 
 
 def clipping_factor(g: Tensor, longest: float) -> Tensor:
-    factor: Tensor = longest / (torch.linalg.vector_norm(g) + 1e-6)
+    """Of a matrix, each row gets its own."""
+    factor: Tensor = longest / (torch.linalg.vector_norm(g, dim=-1, keepdim=g.dim() > 1) + 1e-6)
     return factor.clamp(max=1.0)
 
 

@@ -19,10 +19,19 @@ from distsgd.core.torch_shortcuts import runs_again
 from distsgd.models.layers import dropout_layers
 from distsgd.runner import autograd_graph, frozen
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.losses import WithExtraLoss, counted, cross_entropy, cross_entropy_in_float32, divisor, in_top5
+from distsgd.runner.losses import (
+    IGNORED,
+    WithExtraLoss,
+    counted,
+    cross_entropy,
+    cross_entropy_in_float32,
+    divisor,
+    in_top5,
+)
 from distsgd.runner.precision import compiles, set_arithmetic, speedups_on
 from distsgd.runner.randomness import generator, seeded_torch
 from distsgd.runner.schema import Config
+from distsgd.runner.stacked_layers import StackedLayers, layers_of
 
 
 @dataclass
@@ -294,11 +303,17 @@ class Problem:
             loss = loss / share
         return loss if extra is None else loss + extra / parts
 
-    def gradients(self, xs: Tensor, images: Tensor, labels: Tensor) -> tuple[Tensor, Tensor]:
-        """Return the losses (W,) and gradients (W, d) at W vectors `xs` (W, d), each on its own batch (W, B, ...).
+    @cached_property
+    def _stacked_layers(self) -> StackedLayers | None:
+        return StackedLayers(layers, self.label_smoothing) if (layers := layers_of(self.model)) else None
+
+    def gradients(self, xs: Tensor, images: Tensor, labels: Tensor, out: Tensor) -> Tensor:
+        """Write the gradients at `xs` (W, d) into `out`, each on its own batch (W, B, ...). Return the losses (W,).
 
         The results equal those of `gradient` up to rounding. The model must have no buffers and no dropout.
         """
+        if self._stacked_layers and images.dim() == 5 and not (labels == IGNORED).any():
+            return self._stacked_layers.gradients(xs, images, labels, out)
 
         def loss(x: Tensor, images: Tensor, labels: Tensor) -> Tensor:
             pieces = [p.view(shape) for p, shape in zip(x.split(self.sizes), self.shapes, strict=True)]
@@ -309,7 +324,8 @@ class Problem:
         # vmap cannot batch fused attention, and warns. Choosing another kernel costs 20 us, so we do it only for text.
         with contextlib.nullcontext() if images.is_floating_point() else sdpa_kernel(SDPBackend.MATH):
             gradients, losses = torch.func.vmap(torch.func.grad_and_value(loss))(xs, images, labels)
-        return losses, gradients
+        out.copy_(gradients)
+        return cast("Tensor", losses)
 
     @torch.no_grad()
     def evaluate(self, x: Tensor, batches: Iterable[tuple[Tensor, Tensor]]) -> Score:

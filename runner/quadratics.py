@@ -154,6 +154,11 @@ class LeastSquares(Problem):
         residual = torch.mv(A, x).sub_(b)
         return residual.dot(residual).mul_(0.5), torch.mv(A.T, residual)
 
+    def gradients(self, xs: Tensor, A: Tensor, b: Tensor, out: Tensor) -> Tensor:
+        residuals = (A * xs[:, None]).sum(2).sub_(b)  # for matrices this small, `bmm` takes longer
+        torch.sum(A * residuals[..., None], 1, out=out)
+        return residuals.square_().sum(1).mul_(0.5)
+
     def evaluate(self, x: Tensor, batches: Iterable[Batch]) -> Score:
         for hessian, optimum in batches:
             error = x.double() - optimum

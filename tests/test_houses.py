@@ -52,7 +52,9 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "runtimes.elastic": "",
     "runtimes.real": "cluster runtimes.elastic",
     "runtimes.virtual": "cluster runtimes",
-    "training": "machine data runs cluster emulation configuration runtimes runtimes.real runtimes.virtual",
+    "runtimes.stacked": "data runtimes",
+    "training": "machine data runs cluster emulation configuration runtimes runtimes.real runtimes.virtual "
+    "runtimes.stacked",
     "launchers": "machine runs emulation configuration training",
     "studies": "data runs configuration report",
     "tuning": "runs configuration",

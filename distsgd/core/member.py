@@ -12,8 +12,9 @@ import torch
 
 from distsgd.algorithms.compression.encoding import Compression, Encoding, Memory, Nothing
 from distsgd.algorithms.compression.pieces import Change, Kept
-from distsgd.algorithms.topology import Graph
-from distsgd.algorithms.worker import Group, Handle, LateStep, Payload, Vector, Worker
+from distsgd.algorithms.topology import Graph, Mixing
+from distsgd.algorithms.worker import Group, Handle, LateStep, Mixed, Payload, Vector, Worker
+from distsgd.core import gossip
 from distsgd.core.clock import TimeBreakdown
 from distsgd.core.compressing import EarlyChange, Since, compressed_mean, overwrite
 from distsgd.core.handles import Composed, then
@@ -312,6 +313,12 @@ class Member(ABC):
 
     @abstractmethod
     def exchange(self, outgoing: Mapping[int, Payload], incoming: Sequence[int]) -> Handle[dict[int, Payload]]: ...
+
+    def mix(self, x: Vector | tuple[Vector, ...], W: Mixing, in_turns: bool = False) -> Mixed:
+        return gossip.Mix(cast("Worker", self), x, W, in_turns)
+
+    def push(self, x: Vector, w: float, P: Mixing) -> tuple[Vector, float, Handle[dict[int, Payload]]]:
+        return gossip.push(cast("Worker", self), x, w, P)
 
     def gather(self, payload: Payload, group: Group) -> Handle[dict[int, Payload]]:
         """Send a payload to all other members now. Await it for everyone's, this worker's included."""

@@ -21,7 +21,7 @@ def snapshot(payload: Payload) -> Payload:
     return tuple([lazy_copy(part) if isinstance(part, Tensor) else part for part in payload])
 
 
-def refuse_changed(x: Vector, since: int) -> None:
+def refuse_changed(x: Vector, since: int, call: str = "gradient") -> None:
     """Fail the run if x has changed in place since that version. The error names the algorithm's `await` line."""
     if version(x) == since:
         return
@@ -29,6 +29,6 @@ def refuse_changed(x: Vector, since: int) -> None:
     while frame.f_back is not None and frame.f_code.co_filename.startswith(RUNTIMES):
         frame = frame.f_back
     raise RunFailedError(
-        f"{frame.f_code.co_filename}, line {frame.f_lineno}: x was changed in place between worker.gradient(x) and "
-        "this await; await the gradient first, or change a copy: x = x.clone()"
+        f"{frame.f_code.co_filename}, line {frame.f_lineno}: x was changed in place between worker.{call}(x) and "
+        f"this await; await the {call} first, or change a copy: x = x.clone()"
     )

@@ -21,7 +21,7 @@ def resolve_settings(config: Config) -> None:
     require(not config.evaluation.validation, "evaluation.validation", ..., f"{name} has no data", "leave it out")
     require(not config.save_model, "save_model", True, f"{name} has no model to save", "leave it out")
     problem = config.problem
-    changed = {"batched": problem.batched, "compile": problem.compile, "accumulate": problem.accumulate > 1}
+    changed = {"compile": problem.compile, "accumulate": problem.accumulate > 1}
     for key, is_changed in (changed | {"autocast": problem.autocast is not None}).items():
         require(not is_changed, f"problem.{key}", problem[key], "is for neural networks", "leave it out")
     _check_numbers(config)

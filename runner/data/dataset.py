@@ -242,6 +242,20 @@ class Direct:
         pass
 
 
+def side_by_side(batches: Sequence[Batches]) -> Callable[[int], Batch]:
+    """Return a function that stacks a draw of these adjacent ranks, as `together` does."""
+    first = batches[0]
+    if type(first) is not Direct or not isinstance(first.sampler, Sampler):
+        return lambda draw: together(batches, [draw] * len(batches))
+    ranks, sampler = range(first.rank, first.rank + len(batches)), first.sampler
+
+    def drawn(draw: int) -> Batch:
+        x, y = first.dataset.train_batch(sampler.indices_of(ranks, draw), seed=first.seed, epoch=sampler.epoch_of(draw))
+        return x.unflatten(0, (len(ranks), -1)), y.unflatten(0, (len(ranks), -1))
+
+    return drawn
+
+
 def together(batches: Sequence[Batches], draws: Sequence[int]) -> Batch:
     """Stack one batch from each of N ranks: x (N, B, C, H, W) and y (N, B)."""
     direct = [each for each in batches if isinstance(each, Direct)]

@@ -42,6 +42,10 @@ class Sampler(ABC):
     def indices(self, rank: int, draw: int) -> Tensor:
         """Return the indices of the training samples in a batch: (batch_size,) int64, on the CPU."""
 
+    def indices_of(self, ranks: range, draw: int) -> Tensor:
+        """Return the batches of adjacent ranks, one after the other."""
+        return torch.cat([self.indices(rank, draw) for rank in ranks])
+
 
 class GlobalBatches(Sampler):
     """Shuffles the training set in each epoch and cuts it into global batches. Rank r takes the r-th slice of each.
@@ -64,6 +68,13 @@ class GlobalBatches(Sampler):
         if self._size > MOST_LISTED:
             return shuffled(torch.arange(first, first + self.batch_size), self._size, self.seed, "permutation", epoch)
         return self._permutation(epoch)[first : first + self.batch_size].long()
+
+    def indices_of(self, ranks: range, draw: int) -> Tensor:
+        if self._size > MOST_LISTED or type(self).indices is not GlobalBatches.indices:
+            return super().indices_of(ranks, draw)
+        epoch, step = divmod(draw, self.iterations_per_epoch)
+        first, end = ((step * self.ranks + rank) * self.batch_size for rank in (ranks.start, ranks.stop))
+        return self._permutation(epoch)[first:end].long()
 
 
 class QueuedBatches(Sampler):

@@ -34,7 +34,7 @@ def measured(typed: Sequence[str], seconds: float | None = None, limit_s: float 
     config = resolve(composed)
     simulation = Simulation(config, torch.device(config.device))
     assert simulation.replicas is not None
-    problem, batches = simulation.replicas.problem, simulation.make_batches()[0]
+    problem, batches = simulation.replicas.problem, simulation.task.make_batches()[0]
     times: list[float] = []
     while seconds is None and len(times) < REPEATS and (sum(times) < limit_s or len(times) < 2):
         batch = batches(len(times))

@@ -198,13 +198,13 @@ class Pool(Source):
 
 
 class Batched(Pool):
-    """Computes several gradients in one pass (vmap), which rounds differently from `Pool`.
+    """Computes several gradients in one pass, which rounds differently from `Pool`.
 
     Only virtual time decides which gradients share a pass, so a run is still reproducible.
     """
 
     def _compute(self, jobs: list[_Job]) -> None:
-        if len(jobs) == 1:  # vmap would take several times as long
+        if len(jobs) == 1:  # a batched pass would take several times as long
             super()._compute(jobs)
         else:
             size = max(16, CHUNK_BYTES // self.replicas.problem.x0.nbytes)
@@ -212,6 +212,7 @@ class Batched(Pool):
 
     def _compute_chunk(self, jobs: list[_Job]) -> None:
         images, labels = together([job.batches for job in jobs], [job.draw for job in jobs])
-        losses, gradients = self.replicas.mine().gradients(torch.stack([job.x for job in jobs]), images, labels)
+        xs = torch.stack([job.x for job in jobs])
+        losses = self.replicas.mine().gradients(xs, images, labels, gradients := torch.empty_like(xs))
         for job, loss, g in zip(jobs, losses.unbind(), gradients.unbind(), strict=True):
             job.done = loss, g

@@ -27,13 +27,14 @@ class Recorded(Protocol):
     """What a recorder reads from a real, virtual or replayed worker."""
 
     rank: int
-    step: int
     breakdown: TimeBreakdown
     is_away: bool
     clock: Any  # it has `now()` and `suspended_s`
 
     @property
-    def loss(self) -> Tensor | None: ...
+    def step(self) -> int: ...
+    @property
+    def loss(self) -> Tensor | float | None: ...
     @property
     def lr(self) -> float: ...
 

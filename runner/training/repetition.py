@@ -22,7 +22,7 @@ from distsgd.runner.configuration.graphs import make_graph
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
 from distsgd.runner.schema import Config
 from distsgd.runner.training.recording import Recorder
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.training.simulation import Simulation, Sizes
 
 WINDOW = 4  # the cycles to compare; no message is in flight this long, so earlier cycles have no influence
 ROUNDING = 1e-12  # equal cycles may differ by this fraction of the trial's time
@@ -35,8 +35,8 @@ Counters = tuple[float, float, int]  # a worker's clock, its seconds of waiting 
 class Trial:
     """Simulates a short run, and keeps the counters of all workers after each step."""
 
-    def __init__(self, config: Config, steps: int, marks: list[int]) -> None:
-        simulation = Simulation(config, torch.device("cpu"), steps)
+    def __init__(self, config: Config, steps: int, marks: list[int], sizes: Sizes) -> None:
+        simulation = Simulation(config, torch.device("cpu"), steps, sizes)
         engine, network = simulation.cluster.engine, simulation.cluster.network
         rows = [[(0.0, 0.0, 0, 0.0)] for _ in simulation.cluster.workers]
         self.staleness = {step: Counter[int]() for step in marks}  # the histogram up to each of these steps
@@ -110,24 +110,25 @@ class Replayed:
     def now(self) -> float:
         return self.now_s
 
-    def play(self, recorder: Recorder) -> None:
+    def play(self, recorder: Recorder, until: int) -> None:
         """Visit only the steps that the recorder needs."""
-        while self.step < self.pace.length:
-            self.step = min(self.pace.length, recorder.next_draw)
+        while self.step < until:
+            self.step = min(until, recorder.next_draw)
             if recorder.warm_s is None:
                 self.step = min(self.step, max(recorder.warm_at, 1))
             self.now_s, self.breakdown.wait_s, self.breakdown.bytes_sent = self.pace.at(self.rank, self.step)
             recorder.step()
-        if (final := self.pace.after(self.rank)) is not None:
+        if until == self.pace.length and (final := self.pace.after(self.rank)) is not None:
             self.now_s, self.breakdown.wait_s, self.breakdown.bytes_sent = final
             recorder.step()
 
 
-def find(config: Config) -> Pace | None:
+def find(config: Config, sizes: Sizes | None = None) -> Pace | None:
     """Extrapolate a timing-only run. Return None if its steps do not repeat, or if it is too short to gain time."""
-    if (cycle := _cycle(config)) is None:
+    sizes = sizes or Sizes(make.iterations_per_epoch(config), None)
+    if (cycle := _cycle(config, sizes.per_epoch)) is None:
         return None
-    length, window = iterations(config, make.iterations_per_epoch(config)), WINDOW * cycle
+    length, window = iterations(config, sizes.per_epoch), WINDOW * cycle
     compression = make_compression(config, make_algorithm(config))
     while compression and 3 * window < compression.backlog * cycle:  # a shorter trial may add rounds at its end
         window *= 2
@@ -138,18 +139,18 @@ def find(config: Config) -> Pace | None:
         if GAIN * steps > length:
             return None
         cut = steps - window
-        trial = Trial(config, steps, [cut, *(cut - period for period in periods)])
+        trial = Trial(config, steps, [cut, *(cut - period for period in periods)], sizes)
         for period in periods:
             if trial.is_steady(period, cut - window, cut):
                 return Pace(trial, period, cut, (length - steps) // period)
         window *= GROWTH
 
 
-def _cycle(config: Config) -> int | None:
+def _cycle(config: Config, per_epoch: int) -> int | None:
     """Return the number of steps after which all messages repeat, or None if they may never repeat."""
     if not make.is_predictable(config) or not make.compute(config).is_steady:
         return None
     algorithm = make_algorithm(config)
-    graph = make_graph(config, algorithm, config.workers, make.iterations_per_epoch(config))
+    graph = make_graph(config, algorithm, config.workers, per_epoch)
     cycle, period = getattr(algorithm, "cycle", None), 1 if graph is None else getattr(graph, "period", None)
     return None if cycle is None or period is None else math.lcm(cycle, period * gossip_rate(algorithm).denominator)

@@ -16,6 +16,8 @@ from distsgd.runner.training import lessons, repetition
 from distsgd.runner.training.recording import Journal, Recorder
 from distsgd.runner.training.saving import save_model
 from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.training.stacked_run import simulate_stacked
+from distsgd.runner.training.stacked_training import can_stack
 from distsgd.runner.training.summary import summarise
 from distsgd.runner.training.virtual_evaluation import EvaluatedRun, Evaluator
 
@@ -27,6 +29,8 @@ def simulate(config: Config, folder: Path, device: torch.device) -> None:
     with tracked(config, folder):
         if config.timing_only and (pace := repetition.find(config)) is not None:
             _write_extrapolated(config, folder, pace)
+        elif not config.timing_only and can_stack(config):
+            simulate_stacked(config, folder, device)
         else:
             _write_simulated(config, folder, device)
 
@@ -43,9 +47,9 @@ def _write_simulated(config: Config, folder: Path, device: torch.device) -> None
             simulation.run(lambda worker, _: recorders[worker.rank].step())
             final = NOT_EVALUATED
         else:
-            evaluator = lesson or Evaluator(simulation, replicas)
+            evaluator = lesson or Evaluator(simulation.task)
             if config.save_model and isinstance(evaluator, Evaluator):
-                evaluator.keep = partial(save_model, config, folder, replicas.problem, simulation.dataset)
+                evaluator.keep = partial(save_model, config, folder, replicas.problem, simulation.task.dataset)
             final = EvaluatedRun(simulation, evaluator.evaluate, recorders).run()
             final["batch_norm"] = config.batch_norm if replicas.buffers else None
         for recorder in recorders:
@@ -65,7 +69,7 @@ def _write_extrapolated(config: Config, folder: Path, pace: repetition.Pace) -> 
         for rank in range(config.workers):
             worker = repetition.Replayed(pace, rank)
             recorder = Recorder(journal, config, worker, per_epoch, "virtual")
-            worker.play(recorder)
+            worker.play(recorder, pace.length)
             recorder.close()
             totals.append(recorder.totals())
     summary = summarise(config, torch.tensor(totals, dtype=torch.float64), NOT_EVALUATED, per_epoch, pace.staleness)

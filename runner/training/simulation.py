@@ -4,25 +4,22 @@ import copy
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 
 from distsgd.algorithms.worker import Algorithm, Group, Vector
 from distsgd.core.layers import placed
 from distsgd.core.member import Saved
-from distsgd.core.resources import cores
 from distsgd.core.stand_in import STAND_IN
 from distsgd.runner import config as configs
 from distsgd.runner.cluster import make
 from distsgd.runner.configuration.compressing import make_compression
-from distsgd.runner.configuration.factories import make_algorithm, make_optimizer, make_sampler, make_task
+from distsgd.runner.configuration.factories import make_algorithm, make_optimizer
 from distsgd.runner.configuration.graphs import make_graph
-from distsgd.runner.data.dataset import Batches, Dataset
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.machine.memory import seldom_collecting
 from distsgd.runner.optimizer import LocalOptimizer
-from distsgd.runner.precision import dataset_on
 from distsgd.runner.runtimes.attendance import Attendance
 from distsgd.runner.runtimes.gradients import Batched, NoGradients, Pool, Replicas, Source
 from distsgd.runner.runtimes.virtual.failure_injection import Mishaps
@@ -30,6 +27,7 @@ from distsgd.runner.runtimes.virtual.messages import LocalBatchQueue
 from distsgd.runner.runtimes.virtual.simulator import Cluster, VirtualWorker
 from distsgd.runner.schema import Config
 from distsgd.runner.training.proportions import modelled_layers, whole_bytes
+from distsgd.runner.training.task import Task
 
 OnStep = Callable[[VirtualWorker, Vector], None]
 
@@ -38,20 +36,35 @@ def _ignore(*_: object) -> None:
     pass
 
 
-class Simulation:
-    """The parts of a simulated run. `device` computes the gradients, and `steps` overrides the configured length."""
+class Sizes(NamedTuple):
+    """What the times of a run depend on in its data and its model."""
 
-    def __init__(self, config: Config, device: torch.device, steps: int | None = None) -> None:
+    per_epoch: int
+    model_bytes: int | None
+
+
+class Simulation:
+    """The parts of a simulated run. `device` computes the gradients, and `steps` overrides the configured length.
+
+    With `sizes`, it only simulates the time, as it does for problem=none.
+    """
+
+    def __init__(
+        self, config: Config, device: torch.device, steps: int | None = None, sizes: Sizes | None = None
+    ) -> None:
         self.config = config
         self.size, self.processes, self.gpus_per_worker = config.workers, config.ranks, config.gpus_per_worker
         self.algorithm = make_algorithm(config)
         self.algorithms: dict[int, Algorithm] = {}  # a copy for each worker and server, as on real processes
         self.replicas: Replicas | None = None
-        if config.timing_only:
-            self.per_epoch = make.iterations_per_epoch(config)
+        if sizes or config.timing_only:
+            self.per_epoch, model_bytes = sizes or Sizes(make.iterations_per_epoch(config), None)
             self.source: Source = NoGradients()
         else:
-            self.source = self._make_source(device)
+            self.task = Task(config, device)
+            self.per_epoch, self.replicas = self.task.per_epoch, self.task.replicas
+            model_bytes = self.replicas.problem.nbytes
+            self.source = (Batched if config.problem.batched else Pool)(self.replicas, self.task.make_batches())
         problem = None if self.replicas is None else self.replicas.problem
         compression, cost = make_compression(config, self.algorithm), make.cost(config)
         self.cluster = Cluster(
@@ -59,7 +72,7 @@ class Simulation:
             cost,
             make.seconds_of(config),
             self.source,
-            vector_bytes=make.vector_bytes(cost, None if problem is None else problem.x0.nbytes),
+            vector_bytes=make.vector_bytes(cost, model_bytes),
             own_bytes=0 if problem is None else whole_bytes(config, problem, self.algorithm, compression),
             gpus_per_worker=self.gpus_per_worker,
             seed=config.seed,
@@ -84,24 +97,9 @@ class Simulation:
             each.compress(compression, self.algorithm)
         self.cluster.set_members(members[: self.size], members[self.size :])
 
-    def _make_source(self, device: torch.device) -> Source:
-        config = self.config
-        dataset, problem = make_task(config, device)
-        self.dataset: Dataset = dataset_on(dataset, config, device, problem.dtype)
-        self.sampler = make_sampler(config, dataset)
-        self.per_epoch = self.sampler.iterations_per_epoch
-        threads = 1 if device.type == "cuda" else config.launcher.threads or cores()
-        self.replicas = Replicas(problem, self.processes, threads, config.threads_per_worker)
-        source = Batched if config.problem.batched else Pool
-        return source(self.replicas, self.make_batches())
-
     def learn_from(self, source: Source) -> None:
         """Replace the source of gradients before the run starts."""
         self.source = self.cluster.source = source
-
-    def make_batches(self) -> list[Batches]:
-        """Return the training mini-batches of each rank."""
-        return [self.dataset.batches(self.sampler, rank, self.config.seed) for rank in range(self.processes)]
 
     def _optimizer(self, rank: int) -> LocalOptimizer | None:
         if self.replicas is None:

@@ -13,7 +13,7 @@ from distsgd.runner.problem import Score
 from distsgd.runner.randomness import kept_generators
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row
-from distsgd.runner.runtimes.gradients import Replicas, copied
+from distsgd.runner.runtimes.gradients import copied
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
 from distsgd.runner.training.evaluation import (
     NOT_SCORED,
@@ -28,6 +28,7 @@ from distsgd.runner.training.evaluation import (
 from distsgd.runner.training.recording import Recorder
 from distsgd.runner.training.saving import Keep, Weights
 from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.training.task import Task
 
 SHORT = 256  # values
 
@@ -51,14 +52,14 @@ class Evaluator:
 
     keep: Keep | None = None  # as on real processes
 
-    def __init__(self, simulation: Simulation, replicas: Replicas) -> None:
-        self.replicas, self.dataset, self.gpus_per_worker = replicas, simulation.dataset, simulation.gpus_per_worker
-        self.settings, self.batched = simulation.config.evaluation, simulation.config.problem.batched
-        self.batch_norm = simulation.config.batch_norm
-        self.scored = Scored(simulation.dataset, self.settings)
-        self.shows_centre = simulation.config.evaluated_model == "centre"
-        self.shows_workers = simulation.config.evaluated_model == "workers"
-        self.calibration = simulation.make_batches() if replicas.buffers else []
+    def __init__(self, task: Task) -> None:
+        config, self.replicas, self.dataset = task.config, task.replicas, task.dataset
+        self.gpus_per_worker = config.gpus_per_worker
+        self.settings, self.batched, self.batch_norm = config.evaluation, config.problem.batched, config.batch_norm
+        self.scored = Scored(task.dataset, self.settings)
+        self.shows_centre = config.evaluated_model == "centre"
+        self.shows_workers = config.evaluated_model == "workers"
+        self.calibration = task.make_batches() if task.replicas.buffers else []
 
     def evaluate(self, workers: Snapshots, server_shards: list[Tensor], last: bool) -> Row:
         gpus = [(rank, lane) for rank in sorted(workers) for lane in range(self.gpus_per_worker)]
@@ -73,15 +74,13 @@ class Evaluator:
         shown = centre if centre is not None and self.shows_centre else mean.to(first.x.dtype)
         trained = self._training_scores(shown, buffers, parts)
         distances = _distances_of_short(xs, mean)
+        own = self._own_scores(workers, gpus, xs) if last or self.settings.own == "always" else [NOT_SCORED] * len(gpus)
 
         def score_on(gpu: int) -> list[float]:
-            rank, lane = gpus[gpu]
-            own = NOT_SCORED
-            if last or self.settings.own == "always":
-                own = self._score(xs[gpu], workers[rank].buffers[lane] if buffers else {}, lane, self.gpus_per_worker)
+            rank, _ = gpus[gpu]
             averaged = self._score(mean.to(first.x.dtype), buffers, gpu, parts) if gpu < parts else NOT_SCORED
             central = self._score(centres[gpu], buffers, gpu, parts) if gpu < len(centres) else NOT_SCORED
-            scores = workers[rank].bytes_sent, own, averaged, central, trained.get(gpu, NOT_SCORED)
+            scores = workers[rank].bytes_sent, own[gpu], averaged, central, trained.get(gpu, NOT_SCORED)
             return packed(distances[gpu], *scores) if distances else partial_scores(xs[gpu], mean, *scores)
 
         rows = self.replicas.map(score_on, range(len(gpus)))
@@ -90,6 +89,20 @@ class Evaluator:
         table = torch.tensor(rows, dtype=torch.float64)
         spread = spread_of(table, self.gpus_per_worker) if self.shows_workers else 0.0
         return fold(table, self.gpus_per_worker) | to_optimum(self.replicas.problem, shown, spread)
+
+    def _own_scores(self, workers: Snapshots, gpus: list[tuple[int, int]], xs: list[Tensor]) -> list[Score]:
+        """Score each GPU's part of the test set with its worker's model. After a mean, many models are equal."""
+        lanes = self.gpus_per_worker
+        buffers = [workers[rank].buffers[lane] if self.replicas.buffers else {} for rank, lane in gpus]
+        alike = [*range(len(gpus))]  # the first of a row of equal models
+        for gpu in range(lanes, len(gpus)):
+            one, other = ([xs[each], *buffers[each].values()] for each in (gpu, gpu - lanes))
+            if all(map(torch.equal, one, other)):
+                alike[gpu] = alike[gpu - lanes]
+        distinct = sorted({*alike})
+        scores = self.replicas.map(lambda gpu: self._score(xs[gpu], buffers[gpu], gpu % lanes, lanes), distinct)
+        by_gpu = dict(zip(distinct, scores, strict=True))
+        return [by_gpu[gpu] for gpu in alike]
 
     def _training_scores(self, x: Tensor, buffers: Buffers, parts: int) -> dict[int, Score]:
         """Score each part of the training samples at x."""

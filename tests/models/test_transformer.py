@@ -97,7 +97,7 @@ def test_batched_gradients_equal_separate_ones():
     problem = Problem(models.gpt((8,), 50, layers=1, heads=2, width=16), dtype=torch.float64)
     xs = problem.initial() + torch.tensor([[0.0], [0.01], [0.02]])
     tokens = torch.randint(50, (3, 4, 9), generator=torch.Generator().manual_seed(0))
-    losses, gradients = problem.gradients(xs, tokens[..., :-1], tokens[..., 1:])
+    losses = problem.gradients(xs, tokens[..., :-1], tokens[..., 1:], gradients := torch.empty_like(xs))
     for x, each, loss, gradient in zip(xs, tokens, losses, gradients, strict=True):
         alone = problem.gradient(x, (each[:, :-1], each[:, 1:]))
         assert torch.allclose(alone[0], loss, rtol=1e-12)

@@ -98,7 +98,6 @@ def test_real_processes_compute_the_same_bits(line):
         ("problem=quadratic problem.mu=2", "problem.mu"),
         ("problem=quadratic problem.heterogeneity=-1", "problem.heterogeneity"),
         ("problem=quadratic problem.dimension=100000", "problem.dimension"),
-        ("problem=quadratic problem.batched=true", "problem.batched"),
         ("problem=consensus algorithm=allreduce", "algorithm"),
     ],
 )

@@ -4,6 +4,7 @@ import json
 import math
 from functools import cache
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import in_place
@@ -12,7 +13,10 @@ import torch
 from harness import SMALL, configure, run_processes, trajectories
 from torch import Tensor
 
+from distsgd.algorithms.topology import Mixing
 from distsgd.core import torch_shortcuts
+from distsgd.core.gossip import Mix
+from distsgd.core.handles import Ready
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.schema import Config
@@ -180,3 +184,11 @@ def test_slices_and_external_memory_are_copied():
         x.zero_()
         assert kept.tolist() == [1, 1, 1]
         assert kept.untyped_storage().nbytes() == x.nbytes
+
+
+def test_a_vector_that_changes_before_its_mix_is_awaited_fails_the_run():
+    worker = SimpleNamespace(rank=0, exchange=lambda *_, **__: Ready({1: (torch.ones(2),)}))
+    mixed = Mix(worker, x := torch.zeros(2), Mixing.uniform([[1], [0]]), in_turns=False)
+    x += 1
+    with pytest.raises(RunFailedError, match=r"between worker.mix\(x\) and this await"):
+        next(mixed.__await__())

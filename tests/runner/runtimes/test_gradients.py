@@ -221,3 +221,12 @@ AS_IN_FILE = (
     *("cost.overlap_backward=true", "cost.message_bytes=102228128", "cost.seconds_per_gradient=0.271"),
 )
 """These undo the overrides of `timing`."""
+
+
+def test_equal_models_are_scored_once(tmp_path, monkeypatch):
+    calls, evaluate = [], Problem.evaluate
+    monkeypatch.setattr(Problem, "evaluate", lambda *arguments: calls.append(1) or evaluate(*arguments))
+    line = "launcher=simulated", "nodes=16", "gpus_per_node=1", "algorithm=local_sgd", "problem.batched=true"
+    (tmp_path / "log").mkdir()
+    simulate(configure(*line, "steps=3"), tmp_path, torch.device("cpu"))
+    assert len(calls) == 3  # the workers' model, the mean model, and its training loss

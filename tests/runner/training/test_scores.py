@@ -84,7 +84,8 @@ def test_label_smoothing_gives_the_gradient_of_torch():
     expected = cross_entropy(problem.model(images), labels, label_smoothing=0.2)
     assert torch.equal(loss, expected)
     assert torch.equal(gradient, problem.flatten(torch.autograd.grad(expected, problem.parameters)))
-    assert torch.allclose(problem.gradients(problem.x0[None], images[None], labels[None])[1][0], gradient, atol=1e-6)
+    problem.gradients(problem.x0[None], images[None], labels[None], stacked := torch.empty_like(gradient)[None])
+    assert torch.allclose(stacked[0], gradient, atol=1e-6)
 
 
 @pytest.mark.multiproc
