@@ -119,9 +119,9 @@ def _draw_curve(axis: "Axes", curve: Curve, spent: _Spent, scale: float, labels:
     if diverged and not is_alone:
         write_in_corner(axis, diverged.strip(" ()"), look["color"])
     if curve.runs > 1:
-        axis.fill_between(
-            positions, curve.low * scale, curve.high * scale, color=look["color"], alpha=0.18, linewidth=0
-        )
+        width = 8 if len(positions) == 1 else 0  # the band of a single point is only its edge
+        low, high = curve.low * scale, curve.high * scale
+        axis.fill_between(positions, low, high, color=look["color"], alpha=0.18, linewidth=width)
     for tail in curve.tails:
         axis.plot(spent.of(tail), tail.mean * scale, color=look["color"], linestyle=look["linestyle"], linewidth=0.6)
 
