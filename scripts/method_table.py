@@ -28,6 +28,7 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from distsgd import algorithms
 from distsgd.algorithms.worker import Layer
+from distsgd.core import gossip
 from distsgd.core.conf.build import locate
 from distsgd.core.memory import VectorMemory
 from distsgd.errors import as_typed
@@ -40,8 +41,8 @@ from distsgd.runner.schema import Composed, Config, mapping
 from distsgd.runner.training.simulation import Simulation
 
 ROOT = Path(__file__).resolve().parent.parent
-ALGORITHMS = str(Path(algorithms.__file__).parent)
-UPDATES = VirtualWorker.update.__code__, VectorMemory.update.__code__  # these only call a method's rule
+ALGORITHMS = str(Path(algorithms.__file__).parent), gossip.__file__  # `mix` and `push` are part of a method
+UPDATES = VirtualWorker.update.__code__, VectorMemory.update.__code__, VirtualWorker.push.__code__  # they only pass on
 PAGE = ROOT / "docs/methods.md"
 BEGIN, END = "<!-- the table of methods: scripts/method_table.py --write -->", "<!-- the end of the table -->"
 DIMENSION = 64 * 64

@@ -72,6 +72,7 @@ LOAD_TORCH = {
     "hugging_face",
     "layered",
     "losses",
+    "stacked_layers",
     "network",
     "optimizer",
     "pieces",

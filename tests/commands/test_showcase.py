@@ -45,6 +45,11 @@ def timed(folder: Path, begun: float, ended: float) -> Run:
     return Run(folder, "", "finished")
 
 
+def members(archive: Path) -> dict[str, bytes]:
+    with tarfile.open(archive) as files:
+        return {each.name: file.read() for each in files if (file := files.extractfile(each))}
+
+
 @pytest.mark.slow
 def test_what_has_finished_is_kept_and_nothing_else(
     showcase: ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
@@ -57,7 +62,8 @@ def test_what_has_finished_is_kept_and_nothing_else(
             timed(folder, 0, 60)
     (results / RUNS / "of a study that is no more").mkdir()
     keep(showcase, monkeypatch, results, place)
-    assert archive_of(place / RUNS).read_bytes() == archive_of(ROOT / "results/showcase" / RUNS).read_bytes()
+    new, old = (members(archive_of(each / RUNS)) for each in (place, ROOT / "results/showcase"))
+    assert {name: content for name, content in new.items() if not name.endswith("/environment.json")} == old
     kept = {path.name for path in opened(archive_of(place / RUNS))}
     told = json.loads((place / "measured/slowmo-virtual.json").read_text())
     number = len(kept) + len(opened(archive_of(place / TUNING)))
