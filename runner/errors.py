@@ -9,6 +9,7 @@ DistsgdError
 ├── QueueError            SLURM did not report the state of jobs
 ├── RunFailedError        a run failed
 │   └── UnwritableError   because a file cannot be written
+├── StackError            a process of several runs ended before they had all finished
 ├── InterruptedRunError   a signal stopped a run
 ├── HaltedError           a run saved a checkpoint and stopped
 ├── DeadlockError         virtual workers wait for each other
@@ -42,6 +43,10 @@ class LimitError(SubmissionError):
 
 class QueueError(DistsgdError):
     """SLURM did not report the state of jobs. The message is its output."""
+
+
+class StackError(DistsgdError):
+    """The process of several runs ended before they had all finished. Any one of them may be the cause."""
 
 
 class InterruptedRunError(DistsgdError):

@@ -3,6 +3,6 @@ defaults:
   - override /cluster@_global_.cluster: 10gbe
 
 kind: simulated
-at_once: null              # how many runs of a sweep run in parallel; null: one per core, or one on a GPU
+at_once: null              # how many stacks of runs train in parallel; null: one per core, or one on a GPU
 threads: null              # how many gradients a run computes in parallel; null: the runs divide the cores
 variables: {}              # environment variables of the workers: {NCCL_IB_DISABLE: 1}; the same as hydra.job.env_set

@@ -3,7 +3,7 @@
 import contextlib
 import shlex
 import signal
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from dataclasses import replace
 from functools import partial
@@ -15,7 +15,7 @@ from rich.progress import Progress
 
 from distsgd.core.resources import cores
 from distsgd.runner.config import freeze
-from distsgd.runner.errors import InterruptedRunError, RunFailedError
+from distsgd.runner.errors import InterruptedRunError, RunFailedError, StackError
 from distsgd.runner.launchers import local, slurm
 from distsgd.runner.launchers.failures import NO_SUMMARY
 from distsgd.runner.launchers.machines import Machines, Part, is_uncollected, own_folder
@@ -33,6 +33,7 @@ from distsgd.runner.runs.throughput import speed_so_far, speed_written
 from distsgd.runner.schema import Cell, Config
 
 Launch = Callable[[Path, Config], None]  # trains the run in a folder to its end; see `local.launch`
+Attempt = Generator[PlannedRun, None, None]  # see `Sweep._run`
 
 
 def run_all(cells: list[Cell], console: Console, is_brief: bool = False) -> int:
@@ -120,7 +121,7 @@ class Sweep:
         self.reported_signal = False
 
     def run_here(self) -> None:
-        """Start real runs one at a time, and consecutive simulations in parallel."""
+        """Start real runs one at a time, and consecutive simulations in stacks."""
         with self.progress, raising_on_signals():
             try:
                 for simulated, group in groupby(self.cells, lambda cell: cell[0].launcher.simulated):
@@ -137,34 +138,74 @@ class Sweep:
         for place, group in groupby(self._plan(cells), lambda run: run.config.launcher.rendezvous):
             with contextlib.closing(Machines(runs := [*group], partial(say, self.console))) as machines:
                 for run in runs:
-                    self._run(run, machines if place else local.launch)
+                    _resume(self._run(run, machines if place else local.launch))
 
     def run_together(self, cells: list[Cell]) -> None:
-        """Run `launcher.at_once` simulations at a time, and divide the cores among them."""
-        runs = self._plan(cells)
-        first, unfinished = runs[0].config, sum(not run.done for run in runs)
-        at_once = min(first.launcher.at_once or (1 if first.device == "cuda" else cores()), max(unfinished, 1))
-        threads, processes = max(1, cores() // at_once), SideBySide()
+        """Simulate `launcher.at_once` stacks at a time, and divide the cores among them."""
+        from distsgd.runner.training.stacks import stacks_of
 
-        def simulate(run: PlannedRun) -> None:
-            launcher = {**run.config.launcher, "threads": run.config.launcher.threads or threads}
-            run.config = run.config | {"launcher": launcher}
-            self._run(run, lambda folder, _: processes.launch(folder))
+        first = cells[0][0]
+        at_once = first.launcher.at_once or (1 if first.device == "cuda" else cores())
+        done: list[PlannedRun] = []
+        runs: list[PlannedRun] = []
+        for run in self._plan(cells):
+            (done if run.done else runs).append(run)
+        stacks = [[runs[index] for index in stack] for stack in stacks_of([run.config for run in runs], at_once)]
+        at_once = min(at_once, max(len(stacks), 1))
+        for run in runs:
+            threads = run.config.launcher.threads or max(1, cores() // at_once)
+            run.config = run.config | {"launcher": {**run.config.launcher, "threads": threads}}
+        self._simulate_all([[run] for run in done] + stacks, at_once)
 
+    def _simulate_all(self, stacks: list[list[PlannedRun]], at_once: int) -> None:
+        processes = SideBySide()
         with ThreadPoolExecutor(at_once) as pool:
             try:
-                for future in as_completed([pool.submit(simulate, run) for run in runs]):
-                    future.result()
+                while stacks:
+                    futures = [pool.submit(self._simulate, stack, processes) for stack in stacks]
+                    stacks = [[run] for future in as_completed(futures) for run in future.result()]
             except BaseException as error:
                 pool.shutdown(wait=False, cancel_futures=True)
                 if isinstance(error, InterruptedRunError):
                     processes.stop(error.number)
                 raise
 
-    def _run(self, run: PlannedRun, launch: Launch | Machines) -> None:
-        """Run one configuration and print its result."""
+    def _simulate(self, stack: list[PlannedRun], processes: SideBySide) -> list[PlannedRun]:
+        """Train the runs of a stack in one process. Return those that it left unfinished, and that must run alone."""
+        paused: dict[Path, Attempt] = {}
+
+        def end_finished(has_ended: bool = False) -> None:
+            for run in (run for run in stack if is_shared and run.folder in paused):
+                if run.files.summary_file.exists() and (has_ended or not run.config.trackers):  # trackers end later
+                    _resume(paused.pop(run.folder))
+
         try:
-            result = self._run_or_skip(run, launch)
+            for run in stack:
+                if next(attempt := self._run(run, None), None):
+                    paused[run.folder] = attempt
+            is_shared = len(paused) > 1
+            try:
+                if paused:
+                    processes.launch([*paused], end_finished)
+            finally:
+                end_finished(has_ended=True)
+            while paused:
+                _resume(paused.popitem()[1])
+        except BaseException as error:
+            for attempt in paused.values():
+                with contextlib.suppress(type(error)):
+                    _resume(attempt, error)
+            if not isinstance(error, StackError | RunFailedError):
+                raise
+            if isinstance(error, StackError) and paused:
+                say(self.console, f"{error}; each of its unfinished runs starts again alone")
+                return [run for run in stack if run.folder in paused]
+        return []
+
+    def _run(self, run: PlannedRun, launch: Launch | Machines | None) -> Attempt:
+        """Run one configuration and print its result. Without `launch`, pause while the caller trains the run."""
+        try:
+            result = yield from self._run_or_skip(run, launch)
             has_remarks = ";" in result
             if not self.is_brief or has_remarks or run.files.status() != "finished":
                 run.report(self.console, result)
@@ -181,7 +222,7 @@ class Sweep:
         self.over += 1
         count(self.progress, self.over)
 
-    def _run_or_skip(self, run: PlannedRun, launch: Launch | Machines) -> str:
+    def _run_or_skip(self, run: PlannedRun, launch: Launch | Machines | None) -> Generator[PlannedRun, None, str]:
         """Train a run unless it is finished or running. Return the result in a few words."""
         if isinstance(launch, Machines) and run.config.launcher.node_rank:  # node 0 owns the folder and its lock
             return self._take_part(run, launch)
@@ -196,10 +237,15 @@ class Sweep:
                 part = Part(launch, run)
                 with _recording_failure(run.files):
                     part.meet()
-                summary = self._train(run, part.launch, part.keeps_folder)
+                with self._training(run, part.keeps_folder):
+                    part.launch(run.folder, run.config)
             else:
-                summary = self._train(run, launch)
-            return _with_remarks(outcome(summary), run)
+                with self._training(run):
+                    if launch:
+                        launch(run.folder, run.config)
+                    else:
+                        yield run
+            return _with_remarks(outcome(run.files.summary() or {}), run)
 
     def _take_part(self, run: PlannedRun, machines: Machines) -> str:
         """Train on another machine than node 0."""
@@ -220,25 +266,32 @@ class Sweep:
             with locks.lock(run.folder) as acquired:
                 if not acquired:
                     return "is running in another process, skipped"
-                self._train(run, part.launch, part.keeps_folder)
+                with self._training(run, part.keeps_folder):
+                    part.launch(run.folder, run.config)
         return f"node {run.config.launcher.node_rank} has finished"
 
-    def _train(self, run: PlannedRun, launch: Launch, keep: bool | None = None) -> Row:
-        """Launch the processes, write to state.json how they ended, and return the summary."""
+    @contextlib.contextmanager
+    def _training(self, run: PlannedRun, keep: bool | None = None) -> Iterator[None]:
+        """Prepare the run's folder for the block that trains it, and write to state.json how it ended."""
         config, files = run.config, run.files
         checkpoint = open_folder(run.folder, config, run.overrides, keep=keep)
         with _recording_failure(files):
             if note := beginning(run.folder, config, checkpoint):
                 run.report(self.console, note)
             with _shown(run, self.progress, has_bar=not self.is_brief):
-                launch(run.folder, config)
+                yield
             summary, state = files.summary(), files.state()
             if summary is None and state.get("status") == "interrupted":  # the ranks stopped at a checkpoint
                 raise InterruptedRunError(signal.SIGUSR2, state["reason"])
             if summary is None:
                 raise RunFailedError(NO_SUMMARY)
         files.write_state("finished")
-        return summary
+
+
+def _resume(attempt: Attempt, error: BaseException | None = None) -> None:
+    """Take an attempt to its end, with the error that has ended its training."""
+    with contextlib.suppress(StopIteration):
+        attempt.throw(error) if error else next(attempt)
 
 
 def _with_remarks(result: str, run: PlannedRun) -> str:
@@ -267,7 +320,7 @@ def _recording_failure(files: RunFolder) -> Iterator[None]:
         cause = unwritable(files.path) or error  # on a full disk, a rank cannot even write its error
         files.write_state("failed", str(cause), rank=cause.rank)
         raise cause from None
-    except BaseException as error:  # a bug in distsgd
+    except BaseException as error:  # a `StackError`, or a bug in distsgd
         files.write_state("interrupted", f"{type(error).__name__}: {error}")
         raise
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from rich.console import Console
+from rich.console import Console, RenderableType
 from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeRemainingColumn
 from rich.table import Column
 
@@ -21,6 +21,7 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.metrics import duration, score_key, score_written
 
 POLL_S = 0.2
+MOST_BARS = 16  # with more active runs than this, each is also read less often
 SILENCE_S = 10.0
 LAST_ROWS_BYTES = 4096
 
@@ -126,6 +127,17 @@ class View:
         return "  ".join(parts)
 
 
+class _Bars(Progress):
+    """Stacks make hundreds of runs active at once. Only the oldest are drawn, and only by rich's timer."""
+
+    def get_renderables(self) -> Iterator[RenderableType]:
+        yield self.make_tasks_table(self.tasks[:MOST_BARS])
+
+    def refresh(self) -> None:
+        if len(self.tasks) <= MOST_BARS:
+            super().refresh()
+
+
 def bars(console: Console, runs: int) -> Progress:
     """Return the context in which a terminal shows a bar for the sweep and for each active run."""
     title, bar = console.width // 3, min(24, console.width // 10)
@@ -137,7 +149,7 @@ def bars(console: Console, runs: int) -> Progress:
         TextColumn("{task.fields[left]}"),
         TextColumn("{task.fields[words]}", table_column=Column(max_width=words, no_wrap=True)),
     ]
-    progress = Progress(*columns, console=console, transient=True, disable=not console.is_terminal)
+    progress = _Bars(*columns, console=console, transient=True, disable=not console.is_terminal)
     if runs > 1:
         progress.add_task("all runs", total=runs, words=f"0 of {runs}", left="left")
     return progress
@@ -201,7 +213,7 @@ def _poll(progress: Progress, run: RunFolder, view: View, task: TaskID, done: th
     news, title = _News(run, view.own_ranks), next(each.description for each in progress.tasks if each.id == task)
     silence, printed_epoch, last = Silence(time.monotonic()), 0, False
     while not last:
-        last = done.wait(POLL_S)
+        last = done.wait(POLL_S * max(1, len(progress.tasks) / MOST_BARS))
         for line in news.lines():
             say(progress.console, f"{title}  {line}")
         present = view.own_ranks or [worker * view.gpus_per_worker for worker in news.view.members]

@@ -164,5 +164,5 @@ def _worker(folder: str, rank: int, variables: dict[str, str], hosts: Hosts | No
         hosts.enter(rank)
     from distsgd.runner.training.process import main_rank
 
-    if main_rank(folder, stops) is not None:
+    if main_rank(folder, stops=stops) is not None:
         os._exit(HALTED)

@@ -1,45 +1,64 @@
-"""Runs simulations in parallel. Each is one child of the fork server."""
+"""Runs simulations in parallel. Each stack of runs is one child of the fork server."""
 
 import os
 import signal
 import threading
+from collections.abc import Callable, Sequence
 from multiprocessing.connection import wait
 from multiprocessing.context import ForkServerProcess
 from pathlib import Path
 
-from distsgd.runner.errors import InterruptedRunError
-from distsgd.runner.launchers.failures import error_of, first_failure
+from distsgd.runner.errors import InterruptedRunError, StackError
+from distsgd.runner.launchers.failures import NO_SUMMARY, Failure, error_of, first_failure
 from distsgd.runner.launchers.fork_server import accept_ctrl_c
+from distsgd.runner.launchers.progress import POLL_S
 from distsgd.runner.runs.folder import RunFolder
 
 OUT_OF_MEMORY = "\nIf memory ran out, set launcher.at_once=1 to simulate one run at a time."
 
 
 class SideBySide:
-    """Launches simulations from several threads. Another thread can stop them all."""
+    """Launches stacks from several threads. Another thread can stop them all."""
 
     def __init__(self) -> None:
         self._running: set[ForkServerProcess] = set()
         self._lock = threading.Lock()
         self._signal: int | None = None
 
-    def launch(self, folder: Path) -> None:
-        """Simulate the run in `folder` to its end, or raise `RunFailedError` or `InterruptedRunError`."""
-        process = ForkServerProcess(target=_only_rank, args=(str(folder.resolve()),))
+    def launch(self, folders: Sequence[Path], meanwhile: Callable[[], object]) -> None:
+        """Simulate the runs in `folders` in one process, and call `meanwhile` regularly.
+
+        Raise `InterruptedRunError` after a signal. A failure is a `RunFailedError` for one run, else a `StackError`.
+        """
+        status = self._exit_status([str(folder.resolve()) for folder in folders], meanwhile)
+        if status and (self._signal or status == -signal.SIGINT):  # Ctrl-C may reach the child first
+            raise InterruptedRunError(self._signal or signal.SIGINT)
+        runs = [*map(RunFolder, folders)]
+        if len(runs) == 1 and status:
+            hint = OUT_OF_MEMORY if status == -signal.SIGKILL else ""
+            raise error_of(first_failure(runs[0].log_folder, 0, status), hint)
+        if len(runs) > 1 and (left := [run for run in runs if run.status() == "running"]):
+            failure = first_failure(left[0].log_folder, 0, status) if status else Failure(NO_SUMMARY)
+            raise StackError(f"a stack of {len(runs)} runs ended early ({failure.text.splitlines()[0]})")
+
+    def _exit_status(self, folders: list[str], meanwhile: Callable[[], object]) -> int:
+        process = ForkServerProcess(target=_only_rank, args=folders)
         with self._lock:
             if self._signal is not None:
                 raise InterruptedRunError(self._signal)
             process.start()
             self._running.add(process)
-        wait([process.sentinel])
-        with self._lock:  # `start` polls all other processes, and an exit status can be read only once
-            process.join()
-            self._running.discard(process)
-        if process.exitcode:
-            if self._signal or process.exitcode == -signal.SIGINT:  # Ctrl-C may reach the child first
-                raise InterruptedRunError(self._signal or signal.SIGINT)
-            hint = OUT_OF_MEMORY if process.exitcode == -signal.SIGKILL else ""
-            raise error_of(first_failure(RunFolder(folder).log_folder, 0, process.exitcode), hint)
+        try:
+            while not wait([process.sentinel], POLL_S):
+                meanwhile()
+        except BaseException:
+            process.kill()
+            raise
+        finally:
+            with self._lock:  # `start` polls all other processes, and an exit status can be read only once
+                process.join()
+                self._running.discard(process)
+        return process.exitcode or 0
 
     def stop(self, number: int) -> None:
         """Terminate the running simulations after signal `number`, and start no more."""
@@ -49,9 +68,9 @@ class SideBySide:
                 process.terminate()
 
 
-def _only_rank(folder: str) -> None:
+def _only_rank(*folders: str) -> None:
     accept_ctrl_c()
     os.environ |= {"RANK": "0", "LOCAL_RANK": "0"}  # as elastic launch would set them
     from distsgd.runner.training.process import main_rank
 
-    main_rank(folder)
+    main_rank(*folders)

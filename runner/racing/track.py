@@ -18,10 +18,10 @@ from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.configuration.same_version import require_same, version_error
 from distsgd.runner.errors import ConfigError, DistsgdError, InterruptedRunError
 from distsgd.runner.identity import identity
-from distsgd.runner.launchers.launch import Launch, Sweep, raising_on_signals
-from distsgd.runner.launchers.machines import Machines
+from distsgd.runner.launchers.launch import Sweep, raising_on_signals
 from distsgd.runner.launchers.planned_runs import PlannedRun
 from distsgd.runner.launchers.progress import bars
+from distsgd.runner.launchers.virtual import SideBySide
 from distsgd.runner.planning import memory
 from distsgd.runner.planning.clock import Asked, with_bandwidth
 from distsgd.runner.planning.jobs import job_of
@@ -223,10 +223,13 @@ class _QuietSweep(Sweep):
         super().__init__(cells, console, bars(console, 0))
         self.has_time, self.ended = has_time, ended
 
-    def _run(self, run: PlannedRun, launch: Launch | Machines) -> None:
-        if self.has_time():
-            super()._run(run, launch)
+    def _simulate(self, stack: list[PlannedRun], processes: SideBySide) -> list[PlannedRun]:
+        if not self.has_time():
+            return []
+        unfinished = super()._simulate(stack, processes)
+        for run in stack:
             self.ended(run.folder)
+        return unfinished
 
 
 @contextlib.contextmanager

@@ -29,7 +29,7 @@ from distsgd.runner.runs.meeting import apart
 from distsgd.runner.runtimes.real.group import process_group
 from distsgd.runner.schema import Config
 from distsgd.runner.training.elastic import train_elastically
-from distsgd.runner.training.simulated_run import simulate
+from distsgd.runner.training.stacks import simulate_together
 from distsgd.runner.training.train import train
 
 AWAITABLES = r"\w*Request|\w*Gradient|Reduction|Composed|Exchange|Receipt|Receive|coroutine"
@@ -44,13 +44,16 @@ SAYS_SURROUNDINGS = re.compile(  # torch raises all these as RuntimeError
 )
 
 
-def main_rank(folder: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> HaltedError | None:
+def main_rank(*folders: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> HaltedError | None:
     """Run the rank that torch's environment variables name. Any error is also written to log/rank-*.error.json.
 
+    Several `folders` are a stack of simulated runs. Each gets the output and the error, unless it has finished by then.
     After one of the signals in `stops`, the run saves a checkpoint and this returns a `HaltedError`.
     """
-    run, rank = RunFolder(Path(folder)), int(os.environ["RANK"])
-    run.error_file(rank).unlink(missing_ok=True)  # left by an earlier attempt
+    runs, rank = [RunFolder(Path(folder)) for folder in folders], int(os.environ["RANK"])
+    run = runs[0]
+    for each in runs:
+        each.error_file(rank).unlink(missing_ok=True)  # left by an earlier attempt
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # Ctrl-C ends a rank at once, also inside torch
     if stops:
         SIGNALS.watch(*stops)
@@ -61,16 +64,20 @@ def main_rank(folder: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> HaltedEr
     os.dup2(log.fileno(), sys.stderr.fileno())
     for stream in (sys.stdout, sys.stderr):  # the log is UTF-8 on any terminal
         stream.reconfigure(encoding="utf-8")  # type: ignore[union-attr]
-        stream.write = partial(_write_without_secrets, stream.write)  # type: ignore[method-assign]
+        stream.write = partial(_write_without_secrets, stream.write, runs[1:])  # type: ignore[method-assign]
     faulthandler.register(signal.SIGTERM, log, chain=True)  # log a traceback if this rank is terminated
     try:
-        config, own = run.config(), apart(run.path)
+        if len(runs) > 1:
+            print(f"{len(runs)} runs share this process and its output", flush=True)
+        configs, own = [each.config() for each in runs], apart(run.path)
+        config = configs[0]
         run_variables.apply(config)
-        provenance.check(config)
+        for each_config in configs:
+            provenance.check(each_config)
         seed_generators(config.seed, "global generators", rank)  # each rank gets different random numbers
         device = _device(config)
         if config.launcher.simulated:
-            simulate(config, run.path, device)
+            simulate_together([*zip(configs, map(Path, folders), strict=True)], device)
         elif config.is_elastic or (own and not own.uses_torch):
             _record_variables(config, run, rank)
             train_elastically(config, run.path, device, rank)
@@ -81,13 +88,15 @@ def main_rank(folder: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> HaltedEr
     except HaltedError as halted:
         is_first = rank == 0 or (own and rank % config.gpus_per_node == 0)
         if is_first and not (config.launcher.on_slurm or config.is_elastic):  # their launchers write the state
-            run.write_state("interrupted", str(halted), halted=str(halted))
+            for each in _unfinished(runs):
+                each.write_state("interrupted", str(halted), halted=str(halted))
         _kill_loaders()
         return halted
     except BaseException as error:
         is_expected = isinstance(error, (RunFailedError, DataError))  # these need no traceback
         text, trace = (str(error), "") if is_expected else (describe_error(error), traceback.format_exc())
-        run.write_error(rank, text, trace, by_method=is_by_method(error))
+        for each in _unfinished(runs) or runs:
+            each.write_error(rank, text, trace, by_method=is_by_method(error))
         _kill_loaders()
         if isinstance(error, SystemExit):
             os._exit(1)  # exit status 0 would pass for success
@@ -95,8 +104,15 @@ def main_rank(folder: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> HaltedEr
     return None
 
 
-def _write_without_secrets(write: Callable[[str], int], text: str) -> int:
-    write(secrets.removed(text))
+def _unfinished(runs: Sequence[RunFolder]) -> list[RunFolder]:
+    return [run for run in runs if not run.summary_file.exists()]
+
+
+def _write_without_secrets(write: Callable[[str], int], others: Sequence[RunFolder], text: str) -> int:
+    write(shown := secrets.removed(text))
+    for run in _unfinished(others):
+        with run.log_file(0).open("a", encoding="utf-8", errors="backslashreplace") as log:
+            log.write(shown)
     return len(text)
 
 

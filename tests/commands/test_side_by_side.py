@@ -7,10 +7,31 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from commandline import SMALL, Done, content, finish, runs, start, type_in, until
+from commandline import SMALL, Command, Done, content, finish, runs, start, type_in, until
+
+from distsgd.runner.machine import locks
+from distsgd.runner.runs.folder import RunFolder
 
 SWEEP = ("-m", "launcher=simulated", *SMALL, "algorithm=sgp,allreduce", "nodes=4", "gpus_per_node=1", "seed=0,1")
-LONG = ("-m", "launcher=simulated", "model.hidden=[16]", "nodes=2", "gpus_per_node=1", "epochs=100000", "seed=0,1,2,3")
+ENDLESS = ("-m", "launcher=simulated", "nodes=2", "gpus_per_node=1", "epochs=100000")
+LONG = (*ENDLESS, "model.hidden=[16],[17],[18],[19]")  # four stacks
+STACK = ("-m", "launcher=simulated", "launcher.at_once=1", "nodes=2", "gpus_per_node=1", "epochs=1")
+UNLUCKY = """
+import os, signal, time
+from distsgd.runner.main import main
+from distsgd.runner.training import process, stacks
+
+def in_turn(runs, device):
+    print("seeds", *(config.seed for config, _ in runs))
+    for config, folder in runs:
+        if config.seed == 1:
+            {mishap}
+        stacks.simulate_together([(config, folder)], device)
+
+process.simulate_together = in_turn
+if __name__ == "__main__":
+    main()
+"""
 
 Here = Callable[..., Done]
 
@@ -76,6 +97,57 @@ def test_stopping_stops_all_and_begins_no_more(to_all: bool, tmp_path: Path) -> 
     assert sum(f"stopped by {number.name}; the same command runs it again" in line for line in done.lines) == 2
     states = [content(run / "state.json") for run in runs(tmp_path)]
     assert [state["status"] for state in states] == ["interrupted"] * 2
+
+
+def start_unlucky(folder: Path, mishap: str, seeds: str = "0,1,2") -> Command:
+    """Start a sweep whose stack trains its runs in turn, and meets with a mishap at seed 1."""
+    (folder / "unlucky.py").write_text(UNLUCKY.format(mishap=mishap))
+    return start(str(folder / "unlucky.py"), *STACK, f"seed={seeds}", cwd=folder, command="python")
+
+
+def by_seed(folder: Path) -> list[RunFolder]:
+    return sorted(map(RunFolder, runs(folder)), key=lambda run: run.config().seed)
+
+
+@pytest.mark.parametrize(
+    ("mishap", "reason"),
+    [("raise ValueError('no such luck')", "no such luck"), ("os.kill(os.getpid(), signal.SIGKILL)", "memory ran out")],
+)
+def test_a_run_that_fails_in_a_stack_harms_no_other(mishap: str, reason: str, tmp_path: Path) -> None:
+    done = finish(start_unlucky(tmp_path, mishap))
+    assert (done.status, done.stderr) == (1, "")
+    assert sum("a stack of 3 runs ended early" in line for line in done.lines) == 1
+    assert [sum(words in line for line in done.lines) for words in (": failed", " per epoch  ")] == [1, 2]
+    first, unlucky, last = by_seed(tmp_path)
+    assert [run.state()["status"] for run in (first, unlucky, last)] == ["finished", "failed", "finished"]
+    assert reason in unlucky.state()["reason"]
+    assert "seeds 0 1 2" in first.log_file(0).read_text()
+    assert last.log_file(0).read_text() == "seeds 2\n"
+    assert not first.error_file(0).exists()
+
+
+def test_ctrl_c_keeps_the_finished_runs_of_a_stack(tmp_path: Path) -> None:
+    process = start_unlucky(tmp_path, "time.sleep(1000)")
+    pattern = "results/runs/*/*/state.json"
+    until(lambda: any("finished" in path.read_text() for path in tmp_path.glob(pattern)), "one has ended")
+    first, *others = by_seed(tmp_path)
+    os.killpg(process.pid, signal.SIGINT)
+    done = finish(process)
+    assert (done.status, done.stderr) == (130, "")
+    assert sum("stopped by SIGINT; the same command runs it again" in line for line in done.lines) == 2
+    assert [run.state()["status"] for run in (first, *others)] == ["finished", "interrupted", "interrupted"]
+    assert all("seeds 0 1 2" in run.log_file(0).read_text() for run in others)
+    assert not [*tmp_path.glob("results/runs/*/.*.lock")]
+
+
+def test_a_stack_leaves_out_finished_and_locked_runs(tmp_path: Path) -> None:
+    finish(start_unlucky(tmp_path, "raise ValueError", seeds="0,1"))
+    with locks.lock(by_seed(tmp_path)[1].path):
+        done = finish(start_unlucky(tmp_path, "raise ValueError", seeds="0,1,2,3"))
+    assert done.status == 0
+    assert "seed 0: already finished, skipped" in done.stdout
+    assert "seed 1: is running in another process, skipped" in done.stdout
+    assert "seeds 2 3\n" in by_seed(tmp_path)[3].log_file(0).read_text()
 
 
 def test_killing_the_launcher_ends_all(tmp_path: Path) -> None:

@@ -19,7 +19,7 @@ def test_each_ends_with_its_own_exit_status(tmp_path: Path) -> None:
 
     def launch(number: int) -> str:
         with pytest.raises(RunFailedError) as caught:
-            side_by_side.launch(tmp_path / str(number))
+            side_by_side.launch([tmp_path / str(number)], lambda: None)
         return str(caught.value)
 
     with ThreadPoolExecutor(8) as pool:
@@ -31,4 +31,4 @@ def test_after_a_stop_nothing_begins(tmp_path: Path) -> None:
     side_by_side = SideBySide()
     side_by_side.stop(15)
     with pytest.raises(InterruptedRunError, match="stopped by SIGTERM"):
-        side_by_side.launch(tmp_path)
+        side_by_side.launch([tmp_path], lambda: None)

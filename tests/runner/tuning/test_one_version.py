@@ -67,8 +67,8 @@ def test_a_race_stops_after_an_edit_and_then_forgets_its_journal(name):
 
 @pytest.mark.parametrize("by_method", [True, False])
 def test_only_a_method_that_raises_has_lost_its_run_in_a_race(by_method, monkeypatch):
-    def fail(_, folder):
-        RunFolder(folder).write_error(0, "it broke", "", by_method=by_method)
+    def fail(_, folders, meanwhile):
+        RunFolder(*folders).write_error(0, "it broke", "", by_method=by_method)
         raise RunFailedError("it broke")
 
     monkeypatch.setattr(SideBySide, "launch", fail)
