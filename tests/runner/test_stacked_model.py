@@ -1,0 +1,250 @@
+"""A stacked model gives each row the results of `Problem`, and a model that it cannot reproduce is refused."""
+
+import dataclasses
+import random
+
+import numpy as np
+import pytest
+import torch
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from torch import nn
+from torch.nn import functional as F  # noqa: N812
+
+from distsgd.models.layers import Dropout
+from distsgd.models.resnet import resnet20
+from distsgd.models.small import cifar_cnn, lenet, mlp, strided_cnn
+from distsgd.runner.losses import IGNORED, WithExtraLoss
+from distsgd.runner.problem import Problem
+from distsgd.runner.stacked_model import model as stacking
+from distsgd.runner.stacked_model.model import stacked_model
+
+CLASSES = 7
+
+
+class Own(nn.Module):
+    """A user's class, with `function` for its forward pass."""
+
+    def __init__(self, function, **attributes):
+        super().__init__()
+        self.function = function
+        for name, each in attributes.items():
+            setattr(self, name, each)
+
+    def forward(self, x):
+        return self.function(self, x)
+
+
+def batch_of(shape, *sizes, dtype=torch.float64):
+    return torch.randn(*sizes, *shape, dtype=dtype), torch.randint(CLASSES, sizes)
+
+
+def buffers_of(problem, k):
+    return {name: torch.stack([each + row for row in range(k)]) for name, each in problem.model.named_buffers()}
+
+
+def assert_equals_problem(model, shape, k=3, size=5, *, in_place=False, dtype=torch.float64, **options):
+    problem = Problem(model, dtype=dtype, **options)
+    inputs, labels = batch_of(shape, k, size, dtype=dtype)
+    stacked = stacking._stack(problem, (inputs[0], labels[0]))  # says why, if it refuses
+    xs = problem.x0 + 0.05 * torch.randn(k, problem.dimension, dtype=dtype)
+    buffers, before = buffers_of(problem, k), buffers_of(problem, k)
+    keys = [(row % 2, (row, 9)) for row in range(k)]
+    scale = torch.randn(k, dtype=dtype) if in_place else None
+    out = xs.clone() if in_place else torch.full_like(xs, torch.nan)
+    state = torch.get_rng_state()
+    losses = stacked.gradients(out if in_place else xs, inputs, labels, out, buffers=buffers, keys=keys, scale=scale)
+    assert torch.equal(state, torch.get_rng_state())
+    batches = [batch_of(shape, each, dtype=dtype) for each in (6, 3)]
+    batches[0][1][2] = IGNORED
+    scores = stacked.scores(xs, iter(batches), buffers=buffers)
+    tolerance = 1e-9 if dtype == torch.float64 else 1e-3
+    for row, x in enumerate(xs):
+        for name, buffer in problem.model.named_buffers():
+            buffer.copy_(before[name][row])
+        problem.seed, key = keys[row]
+        loss, gradient = problem.gradient(x, (inputs[row].clone(), labels[row]), key)
+        score = problem.evaluate(x, [(images.clone(), targets) for images, targets in batches])
+        torch.testing.assert_close(
+            (losses[row], out[row], {name: each[row] for name, each in buffers.items()}, scores[row]),
+            (
+                loss,
+                x + scale[row] * gradient if in_place else gradient,
+                dict(problem.model.named_buffers()),
+                torch.tensor(dataclasses.astuple(score), dtype=torch.float64),
+            ),
+            rtol=tolerance,
+            atol=tolerance,
+            equal_nan=True,
+        )
+
+
+@pytest.fixture(autouse=True)
+def seeded():
+    torch.manual_seed(0)
+
+
+def residual(self, x):
+    h = self.conv(x)
+    h += x
+    return h.relu_()
+
+
+IMAGE_LAYERS = [
+    lambda: nn.Conv2d(4, 4, 3, padding="same"),
+    lambda: nn.Conv2d(4, 4, 2, stride=2, padding=1, groups=2, bias=False),
+    lambda: nn.BatchNorm2d(4, momentum=0.3),
+    lambda: nn.BatchNorm2d(4, affine=False),
+    lambda: nn.BatchNorm2d(4, track_running_stats=False),
+    lambda: nn.GroupNorm(2, 4),
+    lambda: nn.Sequential(nn.Tanh(), nn.AvgPool2d(2, 1, 1)),
+    lambda: nn.MaxPool2d(2, 1, 1),
+    lambda: nn.AdaptiveAvgPool2d(3),
+    lambda: nn.Dropout(0.3),
+    lambda: nn.Dropout2d(0.3),
+    lambda: Dropout(0.2),
+    lambda: Own(residual, conv=nn.Conv2d(4, 4, 1)),
+    lambda: Own(lambda self, x: torch.cat([self.conv(x), x[:, :2]], dim=1), conv=nn.Conv2d(4, 2, 1)),
+    lambda: Own(lambda _, x: x * torch.sigmoid(x.mean((2, 3), keepdim=True)) / 2),
+    nn.GELU,
+    nn.ReLU,
+]
+VECTOR_LAYERS = [
+    lambda: nn.Linear(6, 6),
+    lambda: nn.Linear(6, 6, bias=False),
+    lambda: nn.BatchNorm1d(6),
+    lambda: nn.LayerNorm(6),
+    lambda: nn.GroupNorm(2, 6),
+    lambda: nn.Dropout(0.4),
+    lambda: Dropout(0.4),
+    lambda: nn.Sequential(nn.Linear(6, 6), nn.LeakyReLU(0.2, inplace=True)),
+    lambda: Own(lambda self, x: x + self.fc(x).tanh(), fc=nn.Linear(6, 6)),
+    nn.ReLU,
+    nn.Identity,
+]
+
+
+@settings(max_examples=100)
+@given(
+    st.lists(st.sampled_from(IMAGE_LAYERS), max_size=4),
+    st.lists(st.sampled_from(VECTOR_LAYERS), max_size=3),
+    st.integers(1, 3),
+    st.booleans(),
+    st.sampled_from([0, 0.1]),
+)
+def test_any_layers_give_the_results_of_the_problem(for_images, for_vectors, k, in_place, smoothing):
+    torch.manual_seed(0)
+    body = nn.Sequential(*(make() for make in for_images), nn.Flatten())
+    width = body.eval()(torch.zeros(2, 4, 5, 5)).shape[1]
+    model = nn.Sequential(body, nn.Linear(width, 6), *(make() for make in for_vectors), nn.Linear(6, CLASSES))
+    assert_equals_problem(model.train(), (4, 5, 5), k, in_place=in_place, label_smoothing=smoothing)
+
+
+def torchs_example(self, x):
+    x = F.relu(F.max_pool2d(self.conv1(x), 2))
+    x = F.relu(F.max_pool2d(F.dropout2d(self.conv2(x), training=self.training), 2))
+    x = F.relu(self.fc1(x.view(-1, 320)))
+    x = F.dropout(x, training=self.training)
+    return F.log_softmax(self.fc2(torch.flatten(x.view(x.size(0), -1).reshape(len(x), 5, 10), 1)), dim=1)
+
+
+def users_network(shape, classes):
+    convolutions = {"conv1": nn.Conv2d(1, 10, 5), "conv2": nn.Conv2d(10, 20, 5)}
+    return Own(torchs_example, fc2=nn.Linear(50, classes), fc1=nn.Linear(320, 50), **convolutions)
+
+
+MODELS = {
+    "mlp": (mlp, (1, 8, 8), {}),
+    "lenet": (lenet, (1, 12, 12), {}),
+    "strided_cnn": (strided_cnn, (1, 12, 12), {}),
+    "cifar_cnn": (cifar_cnn, (3, 32, 32), {}),
+    "resnet20": (resnet20, (3, 8, 8), {}),
+    "resnet20 with groups": (resnet20, (3, 8, 8), {"norm": "group"}),
+    "a user's": (users_network, (1, 28, 28), {}),
+}
+
+
+@pytest.mark.parametrize("dtype", [torch.float64, torch.float32])
+@pytest.mark.parametrize("name", MODELS)
+def test_a_usual_model_gives_the_results_of_the_problem(name, dtype):
+    build, shape, options = MODELS[name]
+    assert_equals_problem(build(shape, CLASSES, **options), shape, k=2, dtype=dtype, in_place=dtype == torch.float64)
+
+
+def counting(self, x):
+    self.calls += 1
+    return self.fc(x) * (1 if self.calls < 100 else 2)
+
+
+def changes_a_view(self, x):
+    h = self.fc(x)
+    h.view(len(h), 1, -1).relu_()
+    return h * 2
+
+
+class Clipped(torch.autograd.Function):
+    forward = staticmethod(lambda _, x: x * 1)
+    backward = staticmethod(lambda _, delta: delta.clamp(-100, 100))
+
+
+REFUSED = {
+    "an unknown function": lambda self, x: self.fc(x).cumsum(1),
+    "a branch on values": lambda self, x: self.fc(x if x.mean() < 100 else -x),
+    "a parameter used twice": lambda self, x: self.fc(self.fc(x)),
+    "an unused parameter": lambda self, x: x * 2,
+    "Python's generator": lambda self, x: self.fc(x) * (1 if random.random() < 0.999 else 2),
+    "NumPy's generator": lambda self, x: self.fc(x) * (1 if np.random.rand() < 0.999 else 2),
+    "torch's generator": lambda self, x: self.fc(x + torch.randn_like(x)),
+    "a changed attribute": counting,
+    "a changed view": changes_a_view,
+    "its own backward pass": lambda self, x: Clipped.apply(self.fc(x)),
+    "the batch size": lambda self, x: self.fc(x) / len(x),
+    "mixed samples": lambda self, x: self.fc(x).softmax(0),
+    "an extra loss": lambda self, x: WithExtraLoss(self.fc(x), self.fc.weight.sum()),
+    "dropout in evaluation": lambda self, x: self.fc(F.dropout(x, 1e-6)),
+}
+
+
+def one_layer(function=lambda self, x: self.fc(x)):
+    return Own(function, fc=nn.Linear(CLASSES, CLASSES), calls=0)
+
+
+def stack(model, **options):
+    return stacked_model(Problem(model, **options), batch_of((CLASSES,), 5, dtype=torch.float32))
+
+
+@pytest.mark.parametrize("name", REFUSED)
+def test_a_forward_pass_that_cannot_be_reproduced_is_refused(name):
+    assert stack(one_layer(REFUSED[name])) is None
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda fc: fc.bias.requires_grad_(False),
+        lambda fc: fc.register_forward_hook(lambda *_: None),
+        lambda fc: fc.weight.register_hook(lambda gradient: gradient.clamp(-100, 100)),
+        nn.utils.parametrizations.weight_norm,
+    ],
+)
+def test_a_changed_layer_is_refused(change):
+    model = one_layer()
+    assert stack(model)
+    change(model.fc)
+    assert stack(model) is None
+
+
+@pytest.mark.parametrize("options", [{"autocast": "bfloat16"}, {"accumulate": 2}, {"channels_last": True}])
+def test_an_option_that_changes_the_passes_is_refused(options):
+    assert stack(one_layer(), **options) is None
+
+
+@pytest.mark.parametrize("layer", [nn.ReLU(), nn.BatchNorm1d(CLASSES), nn.Dropout(), Dropout()], ids=repr)
+def test_stacking_changes_nothing_and_finds_whether_samples_are_independent(layer):
+    problem = Problem(nn.Sequential(one_layer(), layer))
+    batch = batch_of((CLASSES,), 5, dtype=torch.float32)
+    problem.gradient(problem.x0, batch)
+    before = {name: each.clone() for name, each in problem.model.state_dict().items()}, torch.get_rng_state()
+    assert stacked_model(problem, batch).is_per_sample == isinstance(layer, nn.ReLU)
+    torch.testing.assert_close((dict(problem.model.state_dict()), torch.get_rng_state()), before, rtol=0, atol=0)
+    assert problem.model.training
