@@ -1,6 +1,8 @@
 """Check a composed configuration, derive values from it, and write it as config.yaml. Nothing here imports torch."""
 
+import pickle
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
 from typing import Any
 
 from omegaconf import DictConfig, OmegaConf
@@ -153,8 +155,8 @@ def _check_positive(key: str, value: Any, problem: str) -> None:
 def time_as_for(config: Settings) -> str | None:
     """Return the workload whose time is simulated, such as "ResNet-50 on V100". None means the trained model."""
     cost = config.cost
-    modelled = cost["message_bytes"] is not None or cost["seconds_per_gradient"] is not None
-    return cost["of"] or ("work of a given cost" if modelled else None)
+    modelled = cost.get("message_bytes") is not None or cost.get("seconds_per_gradient") is not None
+    return cost.get("of") or ("work of a given cost" if modelled else None)
 
 
 def iterations(config: Settings, per_epoch: int) -> int:
@@ -199,4 +201,9 @@ def batch_of_lr(config: Config) -> int:
 
 def freeze(config: Config) -> str:
     """Return the text of config.yaml."""
-    return OmegaConf.to_yaml(OmegaConf.create(dict(config)))
+    return "".join(_as_yaml(pickle.dumps({key: value})) for key, value in config.items())
+
+
+@lru_cache(maxsize=1000)  # a whole configuration takes 15 ms, and the runs of a sweep share most entries
+def _as_yaml(entry: bytes) -> str:
+    return OmegaConf.to_yaml(OmegaConf.create(pickle.loads(entry)))

@@ -24,6 +24,7 @@ from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.identity import chosen
 from distsgd.runner.machine import terminal, variables
+from distsgd.runner.machine.memory import seldom_collecting
 from distsgd.runner.report.shards import refuse_unequal
 from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.schema import Cell, Composed, ComposedCell, Config, Settings
@@ -85,7 +86,8 @@ def _main(arguments: list[str]) -> int:
         status = run(cells, is_brief=bool(command.studies))
     has_results = not any(config.dry_run or config.launcher.node_rank for config, _ in cells)
     if status < 128 and has_results:  # from 128 on, a signal stopped the runs
-        report(command)
+        with seldom_collecting():
+            report(command)
     return status
 
 

@@ -65,7 +65,9 @@ def seed_generators(seed: int, purpose: str, *keys: int) -> None:
     number = stream_seed(seed, purpose, *keys)
     random.seed(number)
     np.random.seed(number % 2**32)
-    torch.manual_seed(number)
+    torch.default_generator.manual_seed(number)
+    if torch.cuda.device_count():  # otherwise torch takes 3 ms to note the seed for later
+        torch.cuda.manual_seed_all(number)
 
 
 def uniform(seed: int, purpose: str, key: int | Tensor, *keys: int | Tensor) -> Tensor:

@@ -12,6 +12,7 @@ import typer
 from distsgd.runner.claims.assumptions import COSTS, COSTS_NOTE
 from distsgd.runner.commands.options import ResultsDir, is_folder, option, output_option, put, say, settled, user_errors
 from distsgd.runner.errors import require
+from distsgd.runner.machine.memory import seldom_collecting
 from distsgd.runner.report.formats import SUFFIXES, Table
 from distsgd.runner.report.sizes import parse_size
 from distsgd.runner.runs.archives import kept_beside
@@ -68,7 +69,8 @@ def report(
         settled(real)
     elif real:
         say(f"This page leaves out your {len(real)} runs of the paper's own setting. Add --scale paper for those.")
-    put(page_of(paper, scale, results_dir, export), path)
+    with seldom_collecting():
+        put(page_of(paper, scale, results_dir, export), path)
 
 
 def page_of(paper: str, scale: str, results_dir: Path, files: Path | Export | None) -> str:

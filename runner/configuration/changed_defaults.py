@@ -5,15 +5,15 @@ It compares with the earlier run's config.yaml, so a default that changes needs 
 
 import contextlib
 from collections.abc import Iterator
-from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
 from distsgd.errors import as_typed
 from distsgd.runner.config import select
 from distsgd.runner.identity import PROVENANCE, as_before, content, flat, is_outside
-from distsgd.runner.runs import checkpoints, configured
-from distsgd.runner.runs.folder import RunFolder, group_folders
+from distsgd.runner.runs import checkpoints
+from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runs.siblings import UNREADABLE, Siblings
 from distsgd.runner.schema import Config
 
 MOST_NAMED = 6
@@ -21,9 +21,9 @@ ADDED_TO_STUDIES = {"sgp": {"topology.both_ways", "algorithm.in_turns"}}
 """The keys that a paper's studies did not type in some release. They are our choice, although they look typed."""
 
 
-def explanation(folder: Path, config: Config) -> str:
+def explanation(folder: Path, config: Config, siblings: Siblings) -> str:
     """Say why the new run in `folder` repeats the command of a finished or resumable run, or return ""."""
-    if config.rerun or not (found := [*_predecessors(folder, config)]):
+    if config.rerun or not (found := [*_predecessors(folder, config, siblings)]):
         return ""
     changes, path = min(found, key=lambda each: len(each[0]))
     more = f", and {len(changes) - MOST_NAMED} more" if len(changes) > MOST_NAMED else ""
@@ -31,21 +31,22 @@ def explanation(folder: Path, config: Config) -> str:
     return f"made again, because defaults or option files have changed ({named}); the earlier run is kept in {path}"
 
 
-def _predecessors(folder: Path, config: Config) -> Iterator[tuple[list[str], Path]]:
-    for path in (path for group in group_folders(config) for path in group.glob("[!.]*")):
-        with contextlib.suppress(OSError, ValueError, LookupError, TypeError, AttributeError):  # not a readable run
-            earlier = _stored(str(path))
-            if (earlier.seed, earlier.data) == (config.seed, config.data) and _is_same_command(earlier, config):
-                has_result = RunFolder(path).status() == "finished" or checkpoints.newest(path)
-                if path != folder and has_result and (changes := _changes(earlier, config)):
+def _predecessors(folder: Path, config: Config, siblings: Siblings) -> Iterator[tuple[list[str], Path]]:
+    added = {key for keys in ADDED_TO_STUDIES.values() for key in keys}
+    typed = frozenset(key for key in config.typed if not is_outside(key)) - added
+    for path, stored in siblings.like(config, _values, typed | {"seed", "data"}):
+        run = RunFolder(path)
+        with contextlib.suppress(*UNREADABLE):
+            earlier = stored | {"typed": [word.lstrip("+").partition("=")[0] for word in run.overrides()]}
+            if path != folder and _is_same_command(earlier, config):
+                has_result = run.status() == "finished" or checkpoints.newest(path)
+                if has_result and (changes := _changes(earlier, config)):
                     yield changes, path
 
 
-@lru_cache(maxsize=10_000)  # each run of a study looks at all the others
-def _stored(folder: str) -> Config:
-    run = RunFolder(Path(folder))
-    typed = [word.lstrip("+").partition("=")[0] for word in run.overrides()]
-    return configured.whole(run.config_file) | {"typed": typed}
+def _values(config: Config, keys: frozenset[str]) -> frozenset[tuple[str, Any]]:
+    """Return the values of these keys, but for lists and mappings, which cannot be hashed."""
+    return frozenset((key, value) for key in keys if not isinstance(value := _value(config, key), list | dict))
 
 
 def _is_same_command(earlier: Config, config: Config) -> bool:

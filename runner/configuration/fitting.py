@@ -11,14 +11,14 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from distsgd.core.conf import letters, names
-from distsgd.core.conf.build import locate
+from distsgd.core.conf.build import locate, targets
 from distsgd.core.conf.options import RUNNER_KEYS
 from distsgd.runner.config import has, select
 from distsgd.runner.configuration.own_code import with_targets
 from distsgd.runner.configuration.typed import key_of
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import chosen
+from distsgd.runner.identity import chosen, ledger_entry
 from distsgd.runner.schema import Composed, Config, Node
 
 Words = tuple[str, ...]
@@ -104,12 +104,14 @@ def needless_graph(words: Words, compose: Callable[[Words], Composed]) -> dict[s
 
 
 def uses_graph(config: Composed) -> bool:
-    """A method that brings no topology has to be built, because a user's class or an inner method may need one."""
+    """A user's class or an inner method may need a topology although its option brings none, so these are built."""
+    if config.choices["topology"] != "none":
+        return True
+    if [*map(names.short, targets(config.algorithm))] == [ledger_entry(config, "algorithm").get("_target_")]:
+        return False  # after an import of torch here, the fork server would have to import it again
     from distsgd.runner.configuration.factories import make_algorithm
     from distsgd.runner.configuration.inherited import drop_unused_method_settings
 
-    if config.choices["topology"] != "none":
-        return True
     own = Config(copy.deepcopy(config))
     try:
         drop_unused_method_settings(own)

@@ -12,7 +12,6 @@ import inspect
 import os
 import sys
 from collections.abc import Iterator
-from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -30,6 +29,7 @@ from distsgd.runner.runs import checkpoints, configured, kept_files
 from distsgd.runner.runs.files import read_json, write_json
 from distsgd.runner.runs.folder import RunFolder, group_folders, run_folder
 from distsgd.runner.runs.permissions import exists
+from distsgd.runner.runs.siblings import Siblings
 from distsgd.runner.schema import Config
 
 if TYPE_CHECKING:
@@ -87,8 +87,8 @@ def _adopt_earlier_run(config: Config) -> None:
 
 def keep_files(config: Config) -> None:
     """Copy the user's code and the small files that the settings name, except for the data, to the results folder."""
-    results_dir, sources = Path(config.results_dir).expanduser(), code_fingerprint.sources(config)
-    if config.code and config.code == code_fingerprint.of_sources(sources):
+    results_dir = Path(config.results_dir).expanduser()
+    if config.code and config.code == code_fingerprint.of_sources(sources := code_fingerprint.sources(config)):
         files = {}
         for name, (path, content, _) in sources.items():
             *folders, last = names.short(name).split(".")
@@ -142,15 +142,14 @@ def is_unknown(config: Config) -> bool:
     return UNKNOWN in (config.get("code"), config.get("data_fingerprint"))
 
 
-def succeeds(folder: Path, config: Config) -> str:
+def succeeds(folder: Path, config: Config, siblings: Siblings) -> str:
     """Explain why the new run in `folder` repeats the settings of an earlier run. Return "" if it does not."""
     if not any(config.get(key) for key in PROVENANCE):
         return ""
-    siblings = [path for group in group_folders(config) for path in group.glob("[!.]*")]
-    similar = [path for path in siblings if _differs_in_provenance(path, folder, config) and RunFolder(path).status()]
-    for path in sorted(similar, key=lambda path: path.stat().st_mtime, reverse=True):
+    similar = [run for run in siblings.like(config, _outline) if _differs_in_provenance(*run, folder, config)]
+    similar = [(path, earlier) for path, earlier in similar if RunFolder(path).status()]
+    for path, earlier in sorted(similar, key=lambda run: run[0].stat().st_mtime, reverse=True):
         with contextlib.suppress(ValueError):
-            earlier = configured.whole(RunFolder(path).config_file)
             if chosen(earlier, "topology") != chosen(config, "topology"):  # another file
                 continue
             unrelated = corrections.OF_DATA if earlier.data not in (None, config.data) else ()
@@ -172,23 +171,21 @@ def _what_has_changed(earlier: Config, config: Config) -> str:
     return "data have" if earlier.graph_fingerprint == config.graph_fingerprint else "graph has"
 
 
-def _differs_in_provenance(other: Path, folder: Path, config: Config) -> bool:
+def _outline(config: Config) -> frozenset[tuple[str, Any]]:
+    """Return settings in which runs agree if they differ only in their provenance."""
+    varying = ("epochs", "schedule.warmup_epochs", "evaluation.every", *PROVENANCE)
+    settings = flat(content(config))
+    return frozenset((key, value) for key, value in settings if key not in varying and not isinstance(value, list))
+
+
+def _differs_in_provenance(other: Path, earlier: Config, folder: Path, config: Config) -> bool:
     """Return whether two runs have the same settings, but different code, data or corrections."""
     (other_settings, *other_origin), (settings, *origin) = other.name.split("-"), folder.name.split("-")
     if other_origin == origin:
         return False
     if other_settings == settings or not following_from_steps(config):  # derived epochs change with the data's size
         return other_settings == settings
-    try:
-        file = RunFolder(other).config_file
-        return _stored_settings(file, file.stat().st_mtime_ns) == _settings(config)
-    except (OSError, ValueError, LookupError, TypeError, AttributeError):  # not a configuration
-        return False
-
-
-@lru_cache(maxsize=10_000)
-def _stored_settings(file: Path, changed_ns: int) -> dict[str, Any]:
-    return _settings(configured.whole(file))
+    return _settings(earlier) == _settings(config)
 
 
 def _settings(config: Config) -> dict[str, Any]:

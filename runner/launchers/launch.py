@@ -29,6 +29,7 @@ from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.meeting import own_ranks
 from distsgd.runner.runs.metrics import EVALUATED, duration, late_share, score_key, score_written
 from distsgd.runner.runs.run import ACTIVE
+from distsgd.runner.runs.siblings import Siblings
 from distsgd.runner.runs.throughput import speed_so_far, speed_written
 from distsgd.runner.schema import Cell, Config
 
@@ -119,6 +120,7 @@ class Sweep:
         self._headings = iter(headings(cells))
         self.over = self.exit_status = 0  # `over` counts the runs that have ended
         self.reported_signal = False
+        self.siblings = Siblings()
 
     def run_here(self) -> None:
         """Start real runs one at a time, and consecutive simulations in stacks."""
@@ -276,7 +278,7 @@ class Sweep:
         config, files = run.config, run.files
         checkpoint = open_folder(run.folder, config, run.overrides, keep=keep)
         with _recording_failure(files):
-            if note := beginning(run.folder, config, checkpoint):
+            if note := beginning(run.folder, config, checkpoint, self.siblings):
                 run.report(self.console, note)
             with _shown(run, self.progress, has_bar=not self.is_brief):
                 yield

@@ -22,6 +22,7 @@ from distsgd.runner.runs import checkpoints, meeting, saved_model
 from distsgd.runner.runs.files import Row, write_json, write_text, writing
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.run import damage
+from distsgd.runner.runs.siblings import Siblings
 from distsgd.runner.schema import Cell, Config
 
 INITIAL_FILES = {"config.yaml", "overrides.txt", "environment.json", "state.json", "log"}
@@ -94,10 +95,10 @@ def finished_before(folder: Path, config: Config) -> str:
     return message
 
 
-def beginning(folder: Path, config: Config, last: Row | None) -> str:
+def beginning(folder: Path, config: Config, last: Row | None, siblings: Siblings) -> str:
     """Return a note that the run resumes from its `last` checkpoint, or why the same settings run again, or ""."""
     if last is None:
-        return provenance.succeeds(folder, config) or changed_defaults.explanation(folder, config)
+        return provenance.succeeds(folder, config, siblings) or changed_defaults.explanation(folder, config, siblings)
     newer = ", or from another machine's newer state" * bool(config.launcher.rendezvous and config.is_elastic)
     return f"resumes from step {last['step']}{newer}{NO_PROVENANCE if provenance.is_unknown(config) else ''}"
 

@@ -32,6 +32,7 @@ from distsgd.runner.runs import saved_model
 from distsgd.runner.runs.files import Row, write_json
 from distsgd.runner.runs.order import shorten
 from distsgd.runner.runs.run import ACTIVE
+from distsgd.runner.runs.siblings import Siblings
 from distsgd.runner.schema import Cell
 
 SUBMISSIONS = "runs/.slurm"  # below results_dir
@@ -231,13 +232,13 @@ def _submit_array(array: list[Placed], console: Console) -> bool:
                 runs.append(run)
         if not runs:
             return True
-        submission, notes = _new_submission(runs), []
+        submission, notes, siblings = _new_submission(runs), [], Siblings()
         if runs[0].config.launcher.snapshot:
             snapshot.take(submission)
         for run in runs:  # write "queued" before sbatch, so that it cannot overwrite a rank's "running"
             run.report_damage(console)
             checkpoint = open_folder(run.folder, run.config, run.overrides, "queued", "submitted to SLURM")
-            notes.append(beginning(run.folder, run.config, checkpoint))
+            notes.append(beginning(run.folder, run.config, checkpoint, siblings))
             run.files.job_file.unlink(missing_ok=True)  # from an earlier attempt
         ids, error = _submit_in_parts(_jobs(runs), submission)
         submitted = [(run, job) for run in runs if (job := jobs.of(run.folder))]

@@ -10,6 +10,7 @@ from typing import Any
 
 import yaml
 
+from distsgd.core.conf.yaml_files import SafeLoader
 from distsgd.core.text import read_text
 from distsgd.runner.config import time_as_for
 from distsgd.runner.identity import NAMED, chosen, provenance, settings, variant
@@ -22,7 +23,7 @@ _ENTRY = rb"(?m)^%b:.*\n(?:[ -].*\n|\n)*"
 @lru_cache(maxsize=1000)
 def parsed(text: bytes) -> Any:
     try:
-        found = yaml.load(text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader))  # 10 times as fast
+        found = yaml.load(text, Loader=SafeLoader)
         if b"&" in text:  # refuse an anchor that contains itself
             json.dumps(found, default=str, skipkeys=True)
     except RecursionError as error:
@@ -99,9 +100,7 @@ def summarised(config: dict[str, Any]) -> dict[str, Any]:
     values["launcher"] = kind = launcher.get("kind")
     values["clock"] = "virtual" if kind == "simulated" else "wall" if launcher else None
     if kind in ("simulated", "emulated"):
-        values["time_as_for"] = cost.get("of")
-        with contextlib.suppress(LookupError, TypeError, AttributeError):
-            values["time_as_for"] = time_as_for(Config(config))
+        values["time_as_for"] = time_as_for(Config(cost=cost))
     else:
         values |= dict.fromkeys(("cluster", "cost", "failures"))
     if problem.get("kind") == "none":

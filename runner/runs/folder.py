@@ -14,12 +14,11 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from omegaconf import OmegaConf
-
 from distsgd.core.conf import names, secrets
 from distsgd.core.conf.build import renamed
 from distsgd.runner.errors import ConfigError, UnwritableError, require
 from distsgd.runner.identity import chosen, identity
+from distsgd.runner.runs import configured
 from distsgd.runner.runs.files import BLOCK, Row, read_json, unwritable, write_json, writing
 from distsgd.runner.runs.permissions import exists, refusal
 from distsgd.runner.schema import Config, Settings
@@ -87,9 +86,7 @@ class RunFolder:
         return read_json(self.job_file)
 
     def config(self) -> Config:
-        container = OmegaConf.to_container(OmegaConf.load(self.config_file))
-        assert isinstance(container, dict)
-        return Config({str(key): renamed(value, names.full) for key, value in container.items()})
+        return Config(renamed(configured.whole(self.config_file), names.full))
 
     def overrides(self) -> list[str]:
         """Return the words of the run's command line. Raise OSError if the file is missing."""

@@ -14,6 +14,7 @@ import shlex
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -34,6 +35,7 @@ WITHOUT_PRESET = {"virtual": ["launcher=simulated"], "laptop": ["launcher=local"
 OF_A_METHOD = ("algorithm", "topology", "server")  # the groups whose settings belong to one method
 BATCHED = "problem.batched=true"  # it only makes a simulation quicker
 MAX_SUFFIX = 150  # characters; a file name can have 255
+_split = lru_cache(maxsize=10_000)(shlex.split)  # a report reads each line of a paper's studies many times
 
 
 @dataclass(frozen=True)
@@ -89,7 +91,7 @@ class Study:
 
     def whole_lines(self, scale: str) -> list[list[str]]:
         """Return its command lines as lists of arguments, including those that `common` adds."""
-        return [shlex.split(f"{line} {self.common.get(scale, '')}") for line in self.lines[scale]]
+        return [[*_split(f"{line} {self.common.get(scale, '')}")] for line in self.lines[scale]]
 
     def commands(self, scale: str, typed: Sequence[str] = ()) -> list[list[str]]:
         """Return one command line per line and method, with its recorded learning rate and the `typed` overrides."""

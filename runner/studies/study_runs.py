@@ -1,5 +1,6 @@
 """Compose the runs of a study, find them on disk and show their results."""
 
+from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -43,7 +44,12 @@ def found(
     runs, problems = (of_preset if unfinished else finished)(preset, places)
     resolve = Resolver()
     here, elsewhere = set(), []
+    versions = Counter(name.partition("-")[0] for name in runs)
     for config in cells:
+        name = _identity_if_complete(config)
+        if name in runs and runs[name].summary is not None and versions[name.partition("-")[0]] == 1:
+            here.add(name)
+            continue
         try:
             name = identity.identity(resolve(config))
         except ConfigError:
@@ -52,6 +58,11 @@ def found(
         if name not in runs or runs[name].summary is None:
             elsewhere.append(_portable_settings(config) | {"optimizer.lr": known_lr(config)})
     return [run for name, run in runs.items() if name in here or (elsewhere and _is_one_of(run, elsewhere))], problems
+
+
+def _identity_if_complete(config: Composed) -> str:
+    """Return the identity of a simulated run whose preset leaves only the rate open. Resolving it takes much longer."""
+    return identity.identity(config | {"backend": None, "optimizer": config.optimizer | {"lr": known_lr(config)}})
 
 
 def runs_of(those: Sequence[catalogue.Study], scale: str, places: Sequence[Path]) -> list[Run]:

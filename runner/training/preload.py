@@ -1,6 +1,8 @@
 """The fork server imports this module once, so that each rank starts with its imports already loaded."""
 
 import distsgd.runner.quadratics
-import distsgd.runner.training.stacks
-import distsgd.runner.training.train  # noqa: F401
+import distsgd.runner.training.process  # noqa: F401
 from distsgd import models  # noqa: F401
+from distsgd.runner.identity import ledger
+
+ledger()  # each rank would take 20 ms to read it

@@ -18,9 +18,10 @@ DECIMAL = re.compile(
 IN_A_FOLDER = "*.[yY]*[mM][lL]"  # a glob for .yaml and .yml, also in capitals
 PACKAGE = re.compile(r"(?:[ \t]*(?:(?:#|---|%).*)?\n)*?[ \t]*#[ \t]*@package[ \t]+(\S+)")
 """Matches `# @package NAME` before the first line of content."""
+SafeLoader: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # libyaml, if installed, is 10 times as fast
 
 
-class Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]
+class Loader(SafeLoader):  # type: ignore[misc]
     """Reads numbers as YAML 1.2 does, leaves dates as text, and refuses duplicate keys."""
 
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> Any:

@@ -11,6 +11,8 @@ from hydra.types import RunMode
 from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration import sweeps
 from distsgd.runner.configuration.compose import _compose_as_hydra, _hydra_set_up, compose, compose_all
+from distsgd.runner.configuration.factories import make_algorithm
+from distsgd.runner.configuration.fitting import uses_graph
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.studies import catalogue
 
@@ -102,3 +104,8 @@ def test_built_in_files_are_merged_as_hydra_merges_them(line: str, monkeypatch: 
         hydras = loader.load_configuration("config", line.split(), RunMode.RUN)
     assert described(ours) == described(hydras)
     assert [*our_choices.items()] == [*hydras.hydra.runtime.choices.items()]
+
+
+def test_built_in_methods_bring_a_topology_if_they_need_one():
+    for config, _ in compose(["-m", "algorithm=glob(*)"]):
+        assert uses_graph(config) == (make_algorithm(config).topology != "none"), config.choices["algorithm"]

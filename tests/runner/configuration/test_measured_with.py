@@ -10,6 +10,7 @@ from distsgd.runner.configuration.typed import settings
 from distsgd.runner.identity import identity, provenance
 from distsgd.runner.launchers.planned_runs import beginning, open_folder
 from distsgd.runner.runs.folder import RunFolder, run_folder
+from distsgd.runner.runs.siblings import Siblings
 from distsgd.runner.schema import Config
 
 SLURM = ("launcher=slurm", "dry_run=true", "nodes=2")
@@ -70,7 +71,7 @@ def test_a_sweep_over_a_variable_has_a_run_for_each_value():
 
 def test_the_new_run_names_the_difference(tmp_path):
     folder, config = store(run(results_dir=tmp_path)), run(NO_IB, results_dir=tmp_path)
-    note = beginning(run_folder(config), config, None)
+    note = beginning(run_folder(config), config, None, Siblings())
     assert "NCCL_IB_DISABLE=1" in note
     assert str(folder) in note
 

@@ -21,6 +21,7 @@ from distsgd.runner.identity import UNKNOWN, chosen, content, identity
 from distsgd.runner.launchers.planned_runs import open_folder
 from distsgd.runner.report.provenance import with_provenance
 from distsgd.runner.runs.folder import RunFolder, run_folder
+from distsgd.runner.runs.siblings import Siblings
 
 SMALL = ("launcher=simulated", "nodes=4", "gpus_per_node=1", "epochs=1")
 CHAIN, STAR = "0 1\n1 2\n2 3\n", "0 1\n0 2\n0 3\n"
@@ -114,7 +115,7 @@ def test_an_edited_file_gives_a_new_run_and_fails_the_one_that_waits(topology):
     Path("graph.txt").write_text(STAR)
     [after] = planned("algorithm=dpsgd", f"topology={topology}")
     assert identity(after) != identity(before)
-    assert "your graph has changed" in provenance.succeeds(run_folder(after), after)
+    assert "your graph has changed" in provenance.succeeds(run_folder(after), after, Siblings())
     rows = with_provenance({"graph_fingerprint": each.graph_fingerprint} for each in (before, after))
     assert rows[0]["provenance"] != rows[1]["provenance"]
     for edit in (lambda: None, Path("graph.txt").unlink):

@@ -18,6 +18,7 @@ from distsgd.runner.identity import identity
 from distsgd.runner.launchers.planned_runs import beginning, open_folder
 from distsgd.runner.launchers.slurm_environment import fresh
 from distsgd.runner.runs.folder import RunFolder, run_folder
+from distsgd.runner.runs.siblings import Siblings
 
 PRESET = "# @package _global_\n"
 SLURM = ("launcher=slurm", "dry_run=true", "nodes=2")
@@ -193,7 +194,7 @@ def test_plans_read_a_changed_option_as_runs_do(write, tmp_path):
 def test_a_changed_default_is_named_and_a_typed_value_is_not(tmp_path, line, earlier):
     def note(results_dir, *more):
         config = configure(*line, *more, results_dir=results_dir)
-        return beginning(run_folder(config), config, None)
+        return beginning(run_folder(config), config, None, Siblings())
 
     kept = finish(configure(*line, earlier, results_dir=tmp_path), line)
     for fact in ("made again, because", earlier.partition("=")[0], str(kept)):

@@ -19,6 +19,7 @@ from distsgd.runner.identity import GROUPS, UNKNOWN, identity
 from distsgd.runner.launchers.planned_runs import finished_before, open_folder
 from distsgd.runner.runs.files import write_json
 from distsgd.runner.runs.folder import run_folder
+from distsgd.runner.runs.siblings import Siblings
 from distsgd.runner.schema import Config
 
 ROOT = Path(__file__).parents[3]
@@ -200,11 +201,11 @@ def test_a_file_that_a_network_of_ones_own_is_given_counts(tmp_path):
 
 def test_what_has_changed_since_the_earlier_run_is_said(tmp_path):
     config = configure("algorithm=sgp", "nodes=2", results_dir=tmp_path)
-    assert provenance.succeeds(run_folder(config), config) == ""
+    assert provenance.succeeds(run_folder(config), config, Siblings()) == ""
     first, second = (config | {"code": code} for code in ("3fa9c1", "77b2aa"))
     open_folder(run_folder(first), first, [])
-    assert provenance.succeeds(run_folder(first), first) == ""
-    told = provenance.succeeds(run_folder(second), second)
+    assert provenance.succeeds(run_folder(first), first, Siblings()) == ""
+    told = provenance.succeeds(run_folder(second), second, Siblings())
     assert told == f"your code has changed since {run_folder(first)}, which is kept"
 
 
@@ -241,6 +242,6 @@ def test_a_correction_is_explained_although_it_changes_the_derived_epochs(tmp_pa
     before = configure("nodes=2", "steps=10", results_dir=tmp_path) | {"data": "a.json", "data_fingerprint": "3fa9c1"}
     open_folder(run_folder(before), before, [])
     now = before | {"epochs": 2 * before["epochs"], "data_fingerprint": "77b2aa", "corrections": ["text_markup"]}
-    assert provenance.succeeds(run_folder(now), now).startswith("made again, because")
+    assert provenance.succeeds(run_folder(now), now, Siblings()).startswith("made again, because")
     for other in (now | {"seed": 1}, now | {"steps": 20}, now | {"data": "b.json"}):
-        assert provenance.succeeds(run_folder(other), other) == ""
+        assert provenance.succeeds(run_folder(other), other, Siblings()) == ""
