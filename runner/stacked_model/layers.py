@@ -1,9 +1,10 @@
 """The stacked version of each torch function that a model may call. Arguments have the names that torch gives them.
 
 Layers for images see the k models side by side in the channels, (B, k C, H, W), so a convolution has k times as many
-groups. Those that small networks spend their time in have their own backward pass, because autograd's costs more.
+groups. The most common layers have their own backward pass, because a call of autograd costs 50 us.
 """
 
+import math
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
@@ -13,8 +14,12 @@ from torch import Tensor
 from torch.nn import functional as F  # noqa: N812  torch's usual name
 
 from distsgd.runner.stacked_model.passes import Layer, Pass, Result, Weight
+from distsgd.runner.stacked_model.products import is_large, products, store_products
 
+aten = torch.ops.aten
 Function = Callable[..., Tensor]
+Kernel = Callable[[Tensor, list[bool]], Sequence[Tensor]]
+"""Takes the output's gradient. Returns those of the input, the weight and the bias, where they are wanted."""
 
 
 class _Root(torch.autograd.Function):
@@ -42,7 +47,7 @@ def _by_autograd(run: Pass, function: Function, inputs: Sequence[Tensor], weight
         with torch.enable_grad():
             found = torch.autograd.grad(_Root.apply(value, delta), leaves[len(inputs) - count :])
         for weight, gradients in zip(weights, found[count:], strict=True):
-            run.store(weight, gradients.unflatten(0, (len(run.xs), -1)))
+            run.store(weight, gradients)
         return found[:count]
 
     return value.detach(), backward
@@ -51,27 +56,41 @@ def _by_autograd(run: Pass, function: Function, inputs: Sequence[Tensor], weight
 def _side_by_side(h: Tensor) -> Tensor:
     """(k, B, C, ...) -> (B, k C, ...), with the channels last in memory. It copies only if they are not."""
     k, batch, channels, *pixels = h.shape
-    return h.movedim((0, 2), (-2, -1)).contiguous().view(-1).view(batch, *pixels, k * channels).movedim(-1, 1)
+    last = h.permute(1, *range(3, h.dim()), 0, 2).contiguous()
+    # Torch tells the layout from the strides, which are arbitrary for a dimension of size 1, unless we set them.
+    strides = [k * channels * math.prod(pixels[at:]) for at in range(len(pixels) + 1)]
+    return last.as_strided((batch, k * channels, *pixels), (strides[0], 1, *strides[1:]))
 
 
 def _apart(h: Tensor, k: int) -> Tensor:
     return torch.unflatten(h, 1, (k, -1)).transpose(0, 1)
 
 
-def _by_channels(run: Pass, function: Function, h: Tensor, *weights: Weight | None) -> Result:
-    """Like `_by_autograd`, for a function of the models side by side."""
-    own = [each for each in weights if each is not None]
-    value, backward = _by_autograd(run, function, [_side_by_side(h)], own)
-    k = len(run.xs) if own else len(h)
-    return _apart(value, k), lambda delta, goes_on: [
-        _apart(each, k) for each in backward(_side_by_side(delta), goes_on)
-    ]
+def _joined(run: Pass, weight: Weight | None) -> Tensor | None:
+    return None if weight is None else weight.of(run.xs).flatten()
+
+
+def _by_channels(run: Pass, value: Tensor, weight: Weight | None, bias: Weight | None, kernel: Kernel) -> Result:
+    """Return the result of a layer that has computed `value` side by side, and has `kernel` for its backward pass."""
+    k = len(run.xs)
+
+    def backward(delta: Tensor, goes_on: bool) -> Sequence[Tensor]:
+        below, *found = kernel(_side_by_side(delta), [goes_on, weight is not None, bias is not None])
+        for each, gradients in zip((weight, bias), found, strict=True):
+            if each is not None:
+                run.store(each, gradients)
+        return [_apart(below, k)] if goes_on else []
+
+    return _apart(value, k), backward
 
 
 def linear(run: Pass, h: Tensor, weight: Weight, bias: Weight | None = None) -> Result:
     matrices = weight.of(run.xs)
-    if h.shape[0] < matrices.shape[0]:  # all models share the input
-        value = matrices.flatten(0, 1).mm(h[0].T).unflatten(0, (len(matrices), -1)).mT
+    if run.out is None:  # with many samples, all later steps are faster if the samples are last in memory
+        wide = matrices.reshape(h.shape[0], -1, h.shape[2])  # one matrix, if the models share their input
+        value = products(wide, h).view(*matrices.shape[:2], -1).mT
+    elif is_large(h, h.shape[1], *weight.shape[::-1]):
+        value = products(matrices, h).mT.contiguous()
     else:
         value = h.bmm(matrices.mT)
     if bias is not None:
@@ -79,7 +98,7 @@ def linear(run: Pass, h: Tensor, weight: Weight, bias: Weight | None = None) -> 
 
     def backward(delta: Tensor, goes_on: bool) -> Sequence[Tensor]:
         below = [delta.bmm(matrices)] if goes_on else []  # first, because the next lines may change the matrices
-        run.place(weight).baddbmm_(delta.mT, h, beta=int(run.adds))
+        store_products(run.place(weight), delta.mT, h, run.adds)
         if bias is not None:
             run.store(bias, delta.sum(1))
         return below
@@ -97,35 +116,61 @@ def conv2d(
     dilation: Any = 1,
     groups: int = 1,
 ) -> Result:
-    def convolve(images: Tensor, kernels: Tensor, biases: Tensor | None = None) -> Tensor:
-        kernels = kernels.to(memory_format=torch.channels_last)
-        return F.conv2d(images, kernels, biases, stride, padding, dilation, len(h) * groups)
+    if groups > 1:
+        h = h.expand(len(run.xs), *h.shape[1:])  # one wide convolution would mix up the groups of a shared input
 
-    return _by_channels(run, convolve, h, weight, bias)
+    if isinstance(padding, str):
+        reaches = [size - 1 if padding == "same" else 0 for size in weight.shape[2:]]
+        padding = [reach * step // 2 for reach, step in zip(reaches, _pair(dilation), strict=True)]
+    images = _side_by_side(h)
+    kernels = weight.of(run.xs).flatten(0, 1).to(memory_format=torch.channels_last)
+    options = _pair(stride), _pair(padding), _pair(dilation), False, [0, 0], len(h) * groups
+
+    def backward(delta: Tensor, wanted: list[bool]) -> Any:
+        return aten.convolution_backward.default(delta, images, kernels, [len(kernels)], *options, wanted)
+
+    return _by_channels(run, torch.convolution(images, kernels, _joined(run, bias), *options), weight, bias, backward)
+
+
+def _pair(size: int | Sequence[int]) -> Sequence[int]:
+    return [size, size] if isinstance(size, int) else size
 
 
 def batch_norm(
-    run: Pass, h: Tensor, mean: str | None, variance: str | None, weight: Weight, bias: Weight, **options: Any
+    run: Pass,
+    h: Tensor,
+    *names: str | None,
+    weight: Weight | None,
+    bias: Weight | None,
+    training: bool,
+    momentum: float,
+    eps: float,
 ) -> Result:
-    kept = [run.buffers[name] for name in (mean, variance) if name is not None]
-    joined = [each.flatten() for each in kept]
-    statistics: Sequence[Tensor | None] = joined or (None, None)
+    images, gammas, betas = _side_by_side(h), _joined(run, weight), _joined(run, bias)
+    means, variances = (None if name is None else run.buffers[name].flatten() for name in names)
+    value, *saved = torch.native_batch_norm(images, gammas, betas, means, variances, training, momentum, eps)
+    for name, updated in zip(names, (means, variances), strict=True):
+        if training and name is not None and updated is not None and not run.buffers[name].is_contiguous():
+            run.buffers[name].copy_(updated.view(len(h), -1))  # `flatten` has made a copy
 
-    def normalize(h: Tensor, *weights: Any) -> Tensor:
-        return F.batch_norm(h, statistics[0], statistics[1], *weights, **options)
+    def backward(delta: Tensor, wanted: list[bool]) -> Any:
+        arguments = delta, images, gammas, means, variances, *saved, training, eps, wanted
+        return aten.native_batch_norm_backward.default(*arguments)
 
-    result = _by_channels(run, normalize, h, weight, bias)
-    for buffer, updated in zip(kept, joined, strict=True):
-        if options["training"] and not buffer.is_contiguous():
-            buffer.copy_(updated.view_as(buffer))
-    return result
+    return _by_channels(run, value, weight, bias, backward)
 
 
-def group_norm(run: Pass, h: Tensor, groups: int, weight: Weight, bias: Weight, eps: float) -> Result:
-    def normalize(images: Tensor, *weights: Any) -> Tensor:
-        return F.group_norm(images, len(h) * groups, *weights, eps=eps)  # type: ignore[misc]
+def group_norm(run: Pass, h: Tensor, groups: int, weight: Weight | None, bias: Weight | None, eps: float) -> Result:
+    layout = torch.channels_last if h.is_cpu and h.dim() == 5 else torch.contiguous_format  # what the kernels take
+    images, gammas = _side_by_side(h).contiguous(memory_format=layout), _joined(run, weight)
+    sizes = len(images), images.shape[1], math.prod(images.shape[2:]), len(h) * groups
+    value, *saved = torch.native_group_norm(images, gammas, _joined(run, bias), *sizes, eps)
 
-    return _by_channels(run, normalize, h, weight, bias)
+    def backward(delta: Tensor, wanted: list[bool]) -> Any:
+        delta = delta.contiguous(memory_format=layout)
+        return aten.native_group_norm_backward.default(delta, images, *saved, gammas, *sizes, [True, *wanted[1:]])
+
+    return _by_channels(run, value, weight, bias, backward)
 
 
 def layer_norm(run: Pass, h: Tensor, shape: Sequence[int], weight: Weight, bias: Weight, eps: float) -> Result:
@@ -138,9 +183,14 @@ def layer_norm(run: Pass, h: Tensor, shape: Sequence[int], weight: Weight, bias:
     return _by_autograd(run, normalize, [h], [each for each in (weight, bias) if each is not None])
 
 
-def relu(run: Pass, h: Tensor) -> Result:
-    value = h.relu()
-    return value, lambda delta, _: [torch.ops.aten.threshold_backward.default(delta, value, 0)]
+def add(run: Pass, h: Tensor, other: Tensor) -> Result:
+    """Add in place."""
+    return h.add_(other), lambda delta, _: [delta, delta]
+
+
+def relu(run: Pass, h: Tensor, in_place: bool = False) -> Result:
+    value = h.relu_() if in_place else h.relu()
+    return value, lambda delta, _: [aten.threshold_backward.default(delta, value, 0)]
 
 
 def reshape(run: Pass, h: Tensor, shape: tuple[int, ...]) -> Result:
@@ -172,7 +222,8 @@ def torch_dropout(run: Pass, h: Tensor, p: float, training: bool, of_channels: b
 
 
 def pooling(function: Function, run: Pass, h: Tensor, *args: Any, **kwargs: Any) -> Result:
-    return _by_channels(run, lambda images: function(images, *args, **kwargs), h)
+    value, backward = _by_autograd(run, lambda images: function(images, *args, **kwargs), [_side_by_side(h)])
+    return _apart(value, len(h)), lambda delta, _: [_apart(backward(_side_by_side(delta), True)[0], len(h))]
 
 
 def entry_by_entry(function: Function, run: Pass, *args: Any, **kwargs: Any) -> Result:

@@ -3,32 +3,68 @@
 import copy
 import math
 from collections.abc import Iterable, Mapping, Sequence
+from functools import cached_property
 
 import torch
 from torch import Tensor, nn
 
-from distsgd.runner.losses import IGNORED
 from distsgd.runner.problem import Problem
 from distsgd.runner.randomness import kept_generators, seeded_torch
+from distsgd.runner.stacked_model import layers
 from distsgd.runner.stacked_model.passes import Key, Pass
 from distsgd.runner.stacked_model.recording import Recording, record, require
+from distsgd.runner.stacked_model.scoring import scores_of
+from distsgd.runner.stacked_model.shortcuts import can_share_input, shortened
 
-CPU_BYTES = 8 << 20
+CPU_BYTES = 12 << 20  # for the parameters and values of one call; more would leave the cache
 GPU_BYTES = 2 << 30
+FEWEST_SCORED = 32  # samples in one pass
+LARGEST_CONVOLUTIONS = 2_000_000  # weights. Reordering more of them costs what stacking saves
 
 
 class StackedModel:
-    """The passes of k copies of a model. No call changes this object, so threads may share it."""
+    """The passes of k copies of a model. Threads may share it.
+
+    `rows` is the k that suits one call of `gradients`. It is a power of two, because the kernels work on 8 or 16
+    channels at once. `is_per_sample` says that the gradient of joined batches is the mean of their gradients.
+    """
 
     def __init__(self, problem: Problem, batch: tuple[Tensor, Tensor], training: Recording, scoring: Recording) -> None:
-        self._training, self._scoring = training, scoring.steps
-        self._smoothing = problem.label_smoothing
-        self._budget = (CPU_BYTES if problem.device.type == "cpu" else GPU_BYTES) // problem.dtype.itemsize
-        self._dimension = problem.dimension
-        self._width = sum(math.prod(step.shape) for step in training.steps)
+        self._training, self._scoring = shortened(training.steps), shortened(scoring.steps)
+        self._scores_parts = not any(step.kwargs.get("training") for step in scoring.steps)  # no batch statistics
+        self._counters = training.counters
+        self._shares_input = can_share_input(self._scoring)
+        self._batch, self._dimension, self._smoothing = batch, problem.dimension, problem.label_smoothing
+        self._room = (CPU_BYTES if problem.device.type == "cpu" else GPU_BYTES) // problem.dtype.itemsize
+        self._width = sum(math.prod(step.shape) for step in training.steps if step.layer is not layers.reshape)
         self.is_per_sample = training.is_per_sample
-        self.rows = max(1, self._budget // (problem.dimension + len(batch[1]) * self._width))
-        self.is_rowwise_exact = False
+        self.rows = self._rows_for(len(batch[1]))
+
+    def _rows_for(self, samples: int) -> int:
+        fitting = self._room // (self._dimension + samples * self._width)
+        return 1 << max(0, fitting.bit_length() - 1)
+
+    @cached_property
+    def is_rowwise_exact(self) -> bool:
+        """Whether a row's gradient and loss have the same bits in any stack, at this batch size.
+
+        Convolutions and most activations round differently in different places. Products do so for some shapes, if
+        their rows are aligned differently in memory, so we try 16 neighbours, which have all alignments.
+        """
+        inputs, labels = self._batch
+        kinds = {getattr(step.layer, "func", step.layer) for step in self._training}
+        if not (kinds <= {layers.linear, layers.relu, layers.reshape} and inputs.is_cpu and self.rows > 1):
+            return False
+        stream = torch.Generator().manual_seed(0)
+        x, inputs = (0.1 * torch.randn(each, generator=stream).to(inputs) for each in (self._dimension, inputs.shape))
+
+        def results(k: int) -> Tensor:
+            xs, *batch = (torch.stack([each] * k) for each in (x, inputs, labels.clamp(min=0)))
+            self.gradients(xs, batch[0], batch[1], xs, buffers={}, keys=(), scale=xs.new_full((k,), 0.3))
+            losses = self.gradients(xs, batch[0], batch[1], out := torch.empty_like(xs), buffers={}, keys=())
+            return torch.cat([xs, out, losses[:, None]], 1)
+
+        return bool((results(16) == results(1)).all())
 
     def gradients(
         self,
@@ -46,38 +82,34 @@ class StackedModel:
         With `scale` (k,), add that multiple of each gradient to `out`, which may be `xs` itself.
         `buffers` holds the k versions of each buffer, and is updated. Only dropout reads the `keys`.
         """
-        steps, batch = self._training.steps, labels.shape[1]
+        steps, batch = self._training, labels.shape[1]
         run = Pass(xs, buffers, out, scale is not None, keys)
         logits, backwards = run.forward(steps, inputs)
-        logs = logits.log_softmax(2)
+        logs = logits - logits.amax(2, keepdim=True)
+        logs -= logs.exp().sum(2, keepdim=True).log_()  # for 10 classes, log_softmax takes three times as long
         targets = torch.full_like(logs, self._smoothing / logs.shape[2])
         targets.scatter_(2, labels.unsqueeze(2), 1 - self._smoothing + self._smoothing / logs.shape[2])
         losses = (logs * targets).sum((1, 2)).div_(-batch)
         delta = logs.exp_().sub_(targets).mul_(1 / batch if scale is None else scale.view(-1, 1, 1) / batch)
         run.backward(steps, backwards, delta)
-        for name in self._training.counters:
+        for name in self._counters:
             buffers[name].add_(1)
         return losses
 
     def scores(self, xs: Tensor, batches: Iterable[tuple[Tensor, Tensor]], *, buffers: Mapping[str, Tensor]) -> Tensor:
         """Score each row of `xs` (k, d) on all batches. Return the fields of `Score` as float64 (k, 4)."""
         totals = xs.new_zeros(len(xs), 4, dtype=torch.float64)
+        rows = max(1, min(len(xs), self._rows_for(FEWEST_SCORED)))
+        samples = max(FEWEST_SCORED, self._room // (rows * self._width))
+        chunks = [slice(start, start + rows) for start in range(0, len(xs), rows)]
         for inputs, labels in batches:
-            rows = max(1, self._budget // (len(labels) * self._width))
-            for start in range(0, len(xs), rows):
-                some = slice(start, start + rows)
+            for some in chunks:
                 run = Pass(xs[some], {name: each[some] for name, each in buffers.items()})
-                logits, _ = run.forward(self._scoring, inputs.expand(len(run.xs), *inputs.shape))
-                totals[some] += _scores(logits, labels)
+                shared = inputs.expand(1 if self._shares_input else len(run.xs), *inputs.shape)
+                parts = shared.split(samples, 1) if self._scores_parts else [shared]
+                logits = [run.forward(self._scoring, part)[0].mT for part in parts]
+                totals[some] += scores_of(torch.cat(logits, 2).mT, labels)
         return totals
-
-
-def _scores(logits: Tensor, labels: Tensor) -> Tensor:
-    labels = labels.expand(len(logits), -1)
-    losses = nn.functional.cross_entropy(logits.mT, labels, reduction="none")
-    top5 = (logits.topk(5).indices == labels[..., None]).sum(2) if logits.shape[2] > 5 else losses * math.nan
-    columns = logits.argmax(2) == labels, losses, labels != IGNORED, top5
-    return torch.stack([each.sum(1, dtype=torch.float64) for each in columns], 1)
 
 
 def stacked_model(problem: Problem, batch: tuple[Tensor, Tensor]) -> StackedModel | None:
@@ -96,6 +128,8 @@ def _stack(problem: Problem, batch: tuple[Tensor, Tensor]) -> StackedModel:
     require(type(batch) is tuple and inputs.is_floating_point() and labels.dim() == 1, "the samples are text")
     require(all(each.requires_grad for each in problem.model.parameters()), "a parameter is frozen")
     require(not _has_hooks(problem.model), "the model has hooks")
+    kernels = sum(each.numel() for each in problem.parameters if each.dim() == 4)
+    require(kernels <= LARGEST_CONVOLUTIONS, "the model is too large to gain")
     twin = copy.deepcopy(problem.model)
     stacked = StackedModel(problem, batch, record(twin, inputs, True), record(twin, inputs, False))
     _compare(stacked, Problem(twin, dtype=torch.float64, label_smoothing=problem.label_smoothing), batch)

@@ -64,10 +64,10 @@ class Pass:
     def backward(self, steps: list[Step], backwards: list[Backward], delta: Tensor) -> None:
         deltas = {len(steps): delta}
         for step in reversed(steps):
-            number, backward = len(backwards), backwards.pop()
+            number, backward = len(backwards), backwards.pop()  # frees the step's values
             if number in deltas and (step.has_weights or step.follows_weights):
                 for each, below in zip(step.inputs, backward(deltas.pop(number), step.follows_weights), strict=False):
-                    deltas[each] = deltas[each] + below if each in deltas else below
+                    deltas[each] = below + deltas[each] if each in deltas else below
 
     def place(self, weight: Weight) -> Tensor:
         """Return the view of `out` for a parameter's gradients."""
@@ -75,10 +75,8 @@ class Pass:
         return weight.of(self.out)
 
     def store(self, weight: Weight, gradients: Tensor) -> None:
-        if self.adds:
-            self.place(weight).add_(gradients)
-        else:
-            self.place(weight).copy_(gradients)
+        place = self.place(weight)
+        (place.add_ if self.adds else place.copy_)(gradients.view_as(place))
 
     def generators(self, purpose: str) -> list[torch.Generator]:
         """Return each row's generator. `Problem` starts the same streams for each gradient."""

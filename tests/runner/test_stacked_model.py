@@ -40,7 +40,9 @@ def batch_of(shape, *sizes, dtype=torch.float64):
 
 
 def buffers_of(problem, k):
-    return {name: torch.stack([each + row for row in range(k)]) for name, each in problem.model.named_buffers()}
+    """The rows differ, and are not contiguous if k is 2."""
+    stacks = {name: torch.stack([each + row for row in range(4)]) for name, each in problem.model.named_buffers()}
+    return {name: each[::2] if k == 2 else each[:k] for name, each in stacks.items()}
 
 
 def assert_equals_problem(model, shape, k=3, size=5, *, in_place=False, dtype=torch.float64, **options):
@@ -97,6 +99,9 @@ IMAGE_LAYERS = [
     lambda: nn.BatchNorm2d(4, affine=False),
     lambda: nn.BatchNorm2d(4, track_running_stats=False),
     lambda: nn.GroupNorm(2, 4),
+    lambda: nn.GroupNorm(4, 4, affine=False),
+    lambda: nn.Conv2d(4, 4, (1, 3), padding="same", dilation=2),
+    lambda: nn.Sequential(nn.ReLU(), nn.MaxPool2d(2, 1, 1)),
     lambda: nn.Sequential(nn.Tanh(), nn.AvgPool2d(2, 1, 1)),
     lambda: nn.MaxPool2d(2, 1, 1),
     lambda: nn.AdaptiveAvgPool2d(3),
@@ -169,6 +174,60 @@ MODELS = {
 def test_a_usual_model_gives_the_results_of_the_problem(name, dtype):
     build, shape, options = MODELS[name]
     assert_equals_problem(build(shape, CLASSES, **options), shape, k=2, dtype=dtype, in_place=dtype == torch.float64)
+
+
+def test_large_products_give_the_results_of_the_problem():
+    for in_place in (False, True):
+        model = mlp((1, 28, 28), CLASSES, hidden=[64])
+        assert_equals_problem(model, (1, 28, 28), size=32, dtype=torch.float32, in_place=in_place)
+
+
+@pytest.mark.parametrize("tracks", [True, False])
+def test_scores_do_not_depend_on_the_chunks(tracks, monkeypatch):
+    monkeypatch.setattr(stacking, "CPU_BYTES", 1)
+    monkeypatch.setattr(stacking, "FEWEST_SCORED", 4)
+    norm = nn.BatchNorm1d(CLASSES, track_running_stats=tracks)
+    assert_equals_problem(nn.Sequential(nn.Linear(3, CLASSES), norm), (3,))
+
+
+@pytest.mark.parametrize("classes", [5, 10])
+@pytest.mark.parametrize("value", [0, torch.nan, torch.inf])
+def test_equal_and_broken_logits_get_the_scores_of_the_problem(value, classes):
+    problem = Problem(nn.Linear(3, classes))
+    batch = 10 * torch.randn(20, 3), torch.randint(classes, (20,))
+    xs = torch.stack([problem.x0, problem.x0])
+    xs[1, 3:] = value
+    scores = stacked_model(problem, batch).scores(xs, [batch], buffers={})
+    expected = torch.tensor([dataclasses.astuple(problem.evaluate(x, [batch])) for x in xs])
+    torch.testing.assert_close(scores.float(), expected, equal_nan=True)
+
+
+@settings(max_examples=30)
+@given(
+    st.sampled_from([(), (16,), (7, 33), (200,)]),
+    st.sampled_from([(1, 3, 3), (1, 8, 8), (1, 28, 28)]),
+    st.sampled_from([1, 4, 11, 32]),
+    st.sampled_from([torch.float32, torch.float64]),
+)
+def test_exact_rows_have_the_same_bits_in_any_stack(hidden, shape, size, dtype):
+    torch.manual_seed(0)
+    problem = Problem(mlp(shape, CLASSES, hidden=hidden), dtype=dtype)
+    inputs, labels = batch_of(shape, 21, size, dtype=dtype)
+    stacked = stacked_model(problem, (inputs[0], labels[0]))
+    xs, scale = problem.x0 + 0.05 * torch.randn(21, problem.dimension, dtype=dtype), torch.randn(21, dtype=dtype)
+
+    def step(rows):
+        x = xs[rows].clone()
+        return x, stacked.gradients(x, inputs[rows].clone(), labels[rows], x, buffers={}, keys=(), scale=scale[rows])
+
+    whole = step(slice(None))
+    for rows in (slice(1, 2), slice(3, 6), slice(14, 21)) if stacked.is_rowwise_exact else ():
+        torch.testing.assert_close(step(rows), [each[rows] for each in whole], rtol=0, atol=0)
+
+
+def test_convolutions_are_not_said_to_be_exact():
+    problem = Problem(strided_cnn((1, 8, 8), CLASSES), dtype=torch.float64)
+    assert not stacked_model(problem, batch_of((1, 8, 8), 4)).is_rowwise_exact
 
 
 def counting(self, x):
