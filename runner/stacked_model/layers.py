@@ -122,8 +122,9 @@ def conv2d(
     if isinstance(padding, str):
         reaches = [size - 1 if padding == "same" else 0 for size in weight.shape[2:]]
         padding = [reach * step // 2 for reach, step in zip(reaches, _pair(dilation), strict=True)]
-    images = _side_by_side(h)
-    kernels = weight.of(run.xs).flatten(0, 1).to(memory_format=torch.channels_last)
+    layout = torch.contiguous_format if h.dtype == torch.float64 else torch.channels_last  # oneDNN has no float64
+    images = _side_by_side(h).contiguous(memory_format=layout)
+    kernels = weight.of(run.xs).flatten(0, 1).to(memory_format=layout)
     options = _pair(stride), _pair(padding), _pair(dilation), False, [0, 0], len(h) * groups
 
     def backward(delta: Tensor, wanted: list[bool]) -> Any:

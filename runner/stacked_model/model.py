@@ -18,6 +18,7 @@ from distsgd.runner.stacked_model.shortcuts import can_share_input, shortened
 
 CPU_BYTES = 12 << 20  # for the parameters and values of one call; more would leave the cache
 GPU_BYTES = 2 << 30
+FEW_ROWS = 4
 FEWEST_SCORED = 32  # samples in one pass
 LARGEST_CONVOLUTIONS = 2_000_000  # weights. Reordering more of them costs what stacking saves
 
@@ -38,10 +39,13 @@ class StackedModel:
         self._room = (CPU_BYTES if problem.device.type == "cpu" else GPU_BYTES) // problem.dtype.itemsize
         self._width = sum(math.prod(step.shape) for step in training.steps if step.layer is not layers.reshape)
         self.is_per_sample = training.is_per_sample
-        self.rows = self._rows_for(len(batch[1]))
+        samples = len(batch[1])
+        self.rows = self._rows_in(self._room, samples)
+        if problem.device.type == "cpu":  # a few rows gain more from wider kernels than they lose in the cache
+            self.rows = max(self.rows, min(FEW_ROWS, self._rows_in(4 * self._room, samples)))
 
-    def _rows_for(self, samples: int) -> int:
-        fitting = self._room // (self._dimension + samples * self._width)
+    def _rows_in(self, room: int, samples: int) -> int:
+        fitting = room // (self._dimension + samples * self._width)
         return 1 << max(0, fitting.bit_length() - 1)
 
     @cached_property
@@ -53,7 +57,7 @@ class StackedModel:
         """
         inputs, labels = self._batch
         kinds = {getattr(step.layer, "func", step.layer) for step in self._training}
-        if not (kinds <= {layers.linear, layers.relu, layers.reshape} and inputs.is_cpu and self.rows > 1):
+        if not (kinds <= {layers.linear, layers.relu, layers.reshape} and inputs.is_cpu and self.rows > FEW_ROWS):
             return False
         stream = torch.Generator().manual_seed(0)
         x, inputs = (0.1 * torch.randn(each, generator=stream).to(inputs) for each in (self._dimension, inputs.shape))
@@ -99,7 +103,7 @@ class StackedModel:
     def scores(self, xs: Tensor, batches: Iterable[tuple[Tensor, Tensor]], *, buffers: Mapping[str, Tensor]) -> Tensor:
         """Score each row of `xs` (k, d) on all batches. Return the fields of `Score` as float64 (k, 4)."""
         totals = xs.new_zeros(len(xs), 4, dtype=torch.float64)
-        rows = max(1, min(len(xs), self._rows_for(FEWEST_SCORED)))
+        rows = max(1, min(len(xs), self._rows_in(self._room, FEWEST_SCORED)))
         samples = max(FEWEST_SCORED, self._room // (rows * self._width))
         chunks = [slice(start, start + rows) for start in range(0, len(xs), rows)]
         for inputs, labels in batches:

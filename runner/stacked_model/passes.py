@@ -67,6 +67,7 @@ class Pass:
             number, backward = len(backwards), backwards.pop()  # frees the step's values
             if number in deltas and (step.has_weights or step.follows_weights):
                 for each, below in zip(step.inputs, backward(deltas.pop(number), step.follows_weights), strict=False):
+                    # A sum gets the layout of its first term. That of a skip connection would be slower.
                     deltas[each] = below + deltas[each] if each in deltas else below
 
     def place(self, weight: Weight) -> Tensor:
