@@ -59,6 +59,7 @@ AT_LEAST = {
     "launcher.timeout_s": 1,
     "launcher.threads": 1,
     "launcher.at_once": 1,
+    "launcher.jobs": 1,
     "problem.train_samples": 1,
     "problem.accumulate": 1,
     "cluster.gpus_per_node": 1,

@@ -144,6 +144,7 @@ class Launcher(Section):
     open: bool = False
     slower: float = 1  # filled in by `resolve`
     at_once: int | None = None
+    jobs: int | None = None
     threads: int | None = None
     snapshot: bool = False
     independent: bool = False

@@ -6,3 +6,8 @@ kind: simulated
 at_once: null              # how many stacks of runs train in parallel; null: one per core, or one on a GPU
 threads: null              # how many gradients a run computes in parallel; null: the runs divide the cores
 variables: {}              # environment variables of the workers: {NCCL_IB_DISABLE: 1}; the same as hydra.job.env_set
+
+# On SLURM (docs/cluster.md). Add other keys of slurm.yaml with a plus: +launcher.account=mine
+jobs: null                 # how many jobs at a time simulate the stacks; null: this machine does
+partition: null
+time: null                 # of one job, in minutes or as HH:MM:SS

@@ -123,7 +123,13 @@ class _Simulated(Rules):
             raise ConfigError("checkpoint_every_s", config.checkpoint_every_s, problem, "leave it out")
 
     def resolve_device(self, config: Config) -> None:
-        _use_this_machine(config, processes=1)
+        if config.launcher.jobs:
+            config["device"] = "cuda" if config.device == "cuda" else "cpu"  # this machine's GPUs do not matter
+            slurm_settings.job_of_stack(config)
+        else:
+            _use_this_machine(config, processes=1)
+            for key in (key for key in ("partition", "time") if f"launcher.{key}" in config.typed):
+                raise ConfigError(f"launcher.{key}", config.launcher[key], "is for SLURM", "add launcher.jobs=10")
         require(config.backend == "auto", "backend", config.backend, "virtual workers need none", "leave it out")
         config["backend"] = None
 

@@ -158,6 +158,16 @@ def resolve(config: Config) -> None:
         raise ConfigError("results_dir", config.results_dir, problem, "choose another folder, or leave snapshot out")
 
 
+def job_of_stack(config: Config) -> Config:
+    """Return the settings of the one-task job that simulates a stack with this run in it."""
+    given = {key: value for key, value in config.launcher.items() if key not in ("jobs", "at_once", "threads")}
+    cores = given.get("cpus_per_task") or (config.launcher.threads or 1) * config.threads_per_worker
+    launcher = given | {"kind": "slurm", "timeout_s": 1, "cpus_per_task": cores, "requeue": False, "signal_delay_s": 0}
+    size = {"nodes": 1, "gpus_per_node": 1, "servers": 0, "failures": {}}
+    resolve(job := config | size | {"launcher": launcher})
+    return job
+
+
 def _names_own_cluster(config: Config) -> bool:
     option = config.choices.get("launcher")
     name = os.environ.get("DISTSGD_LAUNCHER") if option == "auto" else option

@@ -21,6 +21,7 @@ from distsgd.runner.launchers.failures import NO_SUMMARY
 from distsgd.runner.launchers.machines import Machines, Part, is_uncollected, own_folder
 from distsgd.runner.launchers.planned_runs import PlannedRun, beginning, finished_before, headings, open_folder, say
 from distsgd.runner.launchers.progress import View, bars, count, shown
+from distsgd.runner.launchers.stack_jobs import StackJobs
 from distsgd.runner.launchers.virtual import SideBySide
 from distsgd.runner.machine import locks
 from distsgd.runner.runs import checkpoints, permissions, saved_model, tracking
@@ -147,7 +148,7 @@ class Sweep:
         from distsgd.runner.training.stacks import stacks_of
 
         first = cells[0][0]
-        at_once = first.launcher.at_once or (1 if first.device == "cuda" else cores())
+        at_once = first.launcher.jobs or first.launcher.at_once or (1 if first.device == "cuda" else cores())
         done: list[PlannedRun] = []
         runs: list[PlannedRun] = []
         for run in self._plan(cells):
@@ -155,12 +156,13 @@ class Sweep:
         stacks = [[runs[index] for index in stack] for stack in stacks_of([run.config for run in runs], at_once)]
         at_once = min(at_once, max(len(stacks), 1))
         for run in runs:
-            threads = run.config.launcher.threads or max(1, cores() // at_once)
-            run.config = run.config | {"launcher": {**run.config.launcher, "threads": threads}}
-        self._simulate_all([[run] for run in done] + stacks, at_once)
+            own = run.config.launcher
+            threads = own.threads or (own.get("cpus_per_task") or 1 if own.jobs else max(1, cores() // at_once))
+            run.config = run.config | {"launcher": {**own, "threads": threads}}
+        processes = StackJobs(partial(say, self.console)) if first.launcher.jobs else SideBySide()
+        self._simulate_all([[run] for run in done] + stacks, at_once, processes)
 
-    def _simulate_all(self, stacks: list[list[PlannedRun]], at_once: int) -> None:
-        processes = SideBySide()
+    def _simulate_all(self, stacks: list[list[PlannedRun]], at_once: int, processes: SideBySide) -> None:
         with ThreadPoolExecutor(at_once) as pool:
             try:
                 while stacks:

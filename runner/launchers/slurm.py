@@ -9,6 +9,7 @@ import secrets
 import shlex
 import signal
 import sys
+from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -33,7 +34,7 @@ from distsgd.runner.runs.files import Row, write_json
 from distsgd.runner.runs.order import shorten
 from distsgd.runner.runs.run import ACTIVE
 from distsgd.runner.runs.siblings import Siblings
-from distsgd.runner.schema import Cell
+from distsgd.runner.schema import Cell, Config
 
 SUBMISSIONS = "runs/.slurm"  # below results_dir
 MOST_CELLS = 500  # per array; SLURM's MaxArraySize is 1,001 by default, and each run's lock is an open file
@@ -109,6 +110,21 @@ def submit(cells: list[Cell], console: Console) -> int:
         flag = "" if results == Path("results").absolute() else f" --results-dir {shlex.quote(str(results))}"
         say(console, f"follow: experiments status{flag}, experiments logs {identity}{flag}")
     return 0 if all(accepted) else 1
+
+
+def submit_task(config: Config, task: Callable[[], None]) -> tuple[str, str | None, Path]:
+    """Submit one job with the resources of `config`. Return its id, its cluster and the folder of its output."""
+    array = _placed([(config, [])])
+    submission = _new_submission(array)
+    script, resources = _request(array, submission)
+    sbatch.check(script, resources)
+    if config.launcher.snapshot:
+        snapshot.take(submission)
+    try:
+        [job], cluster = sbatch.submit(submission, [task], resources, config.launcher["python"])
+    except SubmissionError as error:
+        raise ConfigError("launcher.jobs", ..., str(error), LATER) from error
+    return job, cluster, submission
 
 
 def dry_run(cells: list[Cell], console: Console) -> int:

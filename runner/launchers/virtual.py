@@ -44,8 +44,7 @@ class SideBySide:
     def _exit_status(self, folders: list[str], meanwhile: Callable[[], object]) -> int:
         process = ForkServerProcess(target=_only_rank, args=folders)
         with self._lock:
-            if self._signal is not None:
-                raise InterruptedRunError(self._signal)
+            self._check_signal()
             process.start()
             self._running.add(process)
         try:
@@ -59,6 +58,10 @@ class SideBySide:
                 process.join()
                 self._running.discard(process)
         return process.exitcode or 0
+
+    def _check_signal(self) -> None:
+        if self._signal is not None:
+            raise InterruptedRunError(self._signal)
 
     def stop(self, number: int) -> None:
         """Terminate the running simulations after signal `number`, and start no more."""

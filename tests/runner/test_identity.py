@@ -32,6 +32,7 @@ NO_MATTER = {
     *("results_dir", "rerun", "dry_run", "checkpoint_every", "record_every", "warmup_iterations", "tensorboard"),
     *("dataset.root", "dataset.download", "dataset.loader_processes"),
     *("launcher.timeout_s", "launcher.rendezvous", "launcher.node_rank", "launcher.threads", "launcher.at_once"),
+    *("launcher.jobs", "launcher.partition", "launcher.time"),
     *("launcher.open", "recording.tracker", "offload", "save_model", "checkpoint_every_s"),
     *("tuning.wait", "tuning.start", "tuning.factor", "tuning.most_rates", "tuning.refine"),
     "cluster.compute.trace",  # its content is hashed instead
