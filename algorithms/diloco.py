@@ -96,8 +96,9 @@ class DiLoCo(Blocks):
         return self.outer(worker, s, worker.update(lambda mean, x: torch.add(x, mean - x, alpha=scale), mean, s.x))
 
     def follows(self, worker: Worker, s: State) -> bool:
-        is_here = worker.rank < self.workers_at(s.k, worker.size)
-        return self.dropped == 0 or not is_here or kept_of(worker, s.k, self.dropped)[worker.rank]
+        if self.dropped == 0 or worker.rank >= self.workers_at(s.k, worker.size):
+            return True
+        return kept_of(worker, s.k, self.dropped)[worker.rank]
 
     def workers_at(self, k: int, workers: int) -> int:
         """Return the number of workers present in the round that ends with step k."""

@@ -79,7 +79,4 @@ def check_groups(workers: int, S: int | None) -> None:
 
 def group_of(worker: Worker, S: int | None) -> Group:
     """Return this worker's group of S adjacent ranks. Without S, return the workers of its node."""
-    if S is None:
-        return worker.node
-    first = worker.rank // S * S
-    return Group(tuple(range(first, first + S)))
+    return worker.node if S is None else worker.adjacent(S)

@@ -9,11 +9,12 @@ All workers draw the same new pairs for each round. With an odd number of worker
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import ClassVar
 
 from distsgd.algorithms.blocks import Blocks, BlockState
+from distsgd.algorithms.topology import Mixing
 from distsgd.algorithms.worker import Symbols, Vector, Worker
 
 
@@ -53,15 +54,7 @@ class NoLoCo(Blocks):
         return State(x, self.begin_base(worker, x))
 
     async def meet(self, worker: Worker, s: State) -> Vector:
-        partner = partner_of(worker, s.k)
-        delta, p = mine = self.base.mass(s.inner) - s.x, s.x
-        met = await worker.exchange(dict.fromkeys(partner, mine), partner, like=mine)
-        for their_delta, their_p in met.values():  # in place, because these passes over the vectors dominate the cost
-            their_delta += delta
-            their_delta /= 2
-            their_p += p
-            their_p /= 2
-            delta, p = their_delta, their_p
+        delta, p = await worker.mix((self.base.mass(s.inner) - s.x, s.x), pairs_at(worker, s.k))
         m = p - s.x
         m += delta
         m *= self.outer_lr
@@ -69,9 +62,14 @@ class NoLoCo(Blocks):
         return s.x + s.m
 
 
-def partner_of(worker: Worker, k: int) -> Sequence[int]:
-    """Return the worker's random partner at step k, as a list of one rank or none."""
+def pairs_at(worker: Worker, k: int) -> Mixing:
+    """Return the random pairs of step k."""
     ranks = list(range(worker.size))
     worker.random("pairs", k).shuffle(ranks)
-    place = ranks.index(worker.rank)
-    return ranks[place ^ 1 : (place ^ 1) + 1]
+    return _paired(tuple(ranks))
+
+
+@lru_cache(maxsize=4)  # all simulated workers ask for the same ones
+def _paired(ranks: tuple[int, ...]) -> Mixing:
+    partners = {rank: ranks[place ^ 1 : (place ^ 1) + 1] for place, rank in enumerate(ranks)}
+    return Mixing.uniform(partners[rank] for rank in range(len(ranks)))

@@ -15,6 +15,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from torch import Tensor
+
 from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.worker import Payload, Vector, Worker
 
@@ -40,19 +42,20 @@ class RelaySGD(Stepwise):
 
     async def step(self, worker: Worker, s: State) -> None:
         x = worker.descend(s.x, await worker.gradient(s.x))
-        neighbours = worker.graph.at(0).outgoing[worker.rank]
-        outgoing: dict[int, Payload] = dict.fromkeys(neighbours, (x, 1.0))
+        messages: Payload | list[Payload] = (x, 1.0)
         if len(s.m) > 1:  # a leaf has nothing to relay
             total = sum(s.m, x)
             count = sum(s.counts, 1.0)
-            outgoing = {j: (total - m, count - c) for j, m, c in zip(neighbours, s.m, s.counts, strict=True)}
-        received = await worker.exchange(outgoing, neighbours, like=(x, 1.0))
-        s.m = [m for m, _ in received.values()]
-        s.counts = [c for _, c in received.values()]
+            messages = [(total - m, count - c) for m, c in zip(s.m, s.counts, strict=True)]
+        received = await worker.swap(messages, worker.graph.at(0))
+        s.m = [m for m, _ in received]
+        s.counts = [c for _, c in received]
 
         total = sum(s.m, x)
         missing = worker.size - sum(s.counts, 1.0)
-        if missing and s.x0 is not None:
+        if s.x0 is not None and isinstance(missing, Tensor):  # a stack of workers has a number for each
+            total = total.addcmul(s.x0, missing)
+        elif s.x0 is not None and missing:
             total = total.add(s.x0, alpha=missing)
         else:
             s.x0 = None

@@ -100,7 +100,7 @@ class SASGD(Stepwise):
             s.group_gs = g if s.group_gs is None else s.group_gs + g
             if s.k % self.T % self.T_local == 0:
                 group = group_of(worker, self.S)
-                rate = s.lr if self.local_rate is None else self.local_rate * len(group.ranks)
+                rate = s.lr if self.local_rate is None else self.local_rate * group.size
                 mean = await worker.all_reduce(s.group_gs, group, since=0.0, of="a group")
                 s.group_anchor = torch.sub(s.group_anchor, mean, alpha=rate)
                 s.x = worker.kept(s.group_anchor)

@@ -82,6 +82,10 @@ class Group:
         if list(self.ranks) != sorted(set(self.ranks)):
             raise ValueError(f"the ranks of a group must ascend without repeats: {self.ranks}")
 
+    @property
+    def size(self) -> int:
+        return len(self.ranks)
+
     def __hash__(self) -> int:
         # This takes constant time, because one step can look up thousands of groups.
         return hash((len(self.ranks), self.ranks[:2]))
@@ -121,6 +125,9 @@ class Worker(Protocol):
     @property
     def node(self) -> Group:
         """The workers on this node, including this one."""
+
+    def adjacent(self, size: int) -> Group:
+        """Return this worker's group, if all are split into groups of so many adjacent ranks."""
 
     @property
     def absent(self) -> Collection[int]:
@@ -274,7 +281,13 @@ class Worker(Protocol):
     def push(self, x: Vector, w: float, P: Mixing) -> tuple[Vector, float, Handle[dict[int, Payload]]]:
         """Split x and its push-sum weight w by this worker's column of P, and send the shares. This gives up x.
 
-        Return the worker's own shares of both, and a handle for those that it receives.
+        Return the worker's own shares of both, and a handle for those that it receives. They may arrive as one sum.
+        """
+
+    def swap(self, messages: Payload | list[Payload], W: Mixing) -> Handle[list[Payload]]:
+        """Send each neighbour in a symmetric graph its message, or all the same one. Await it for theirs.
+
+        Both lists are in rank order. The result may end with messages of zeros, which then need answers too.
         """
 
     def all_reduce(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:

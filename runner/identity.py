@@ -149,6 +149,8 @@ def _group_values(config: Settings, group: str) -> dict[str, Any]:
     values = {key: value for key, value in flat(config[group]) if f"{group}.{key}" not in OUTSIDE}
     if group == "dataset" and not has_own_dataset(config):
         values = {key: value for key, value in values.items() if key not in OF_READER}
+    if group == "problem" and values.get("batched") == "auto":  # it only rounds differently than the ledger's false
+        del values["batched"]
     if naming.is_file(config[group]):
         values = {key: value for key, value in values.items() if key not in naming.OF_READING}
     if group == "cost" and not config.compression:

@@ -50,10 +50,8 @@ class Examples:
 class Trial(NamedTuple):
     """The results of running a model on real samples."""
 
-    keeps_state: bool  # it has buffers or draws random numbers, as BatchNorm and dropout do
     parameter_bytes: int
     changed_attribute: str | None  # a plain attribute, such as a counter, that changes during training
-    moves_parameters: bool = False  # a forward pass moves them to other memory
     trained_bytes: int = 0  # of the parameters that are not frozen; only these are copied and sent
     corrections: tuple[str, ...] = ()  # those of `corrections.OF_MODEL` that apply with any launcher
     recomputes_draws: bool = False  # it draws random numbers, and its backward pass repeats a forward pass
@@ -217,14 +215,13 @@ def _trial(frozen: str, examples: Examples, choice: str, dataset: str, one_at_a_
                 problem, remedy = f"its parameter {name} is complex", "store it with torch.view_as_real"
                 require(not (parameter.requires_grad and parameter.is_complex()), *setting, problem, remedy)
             recomputes, applies["recomputed_dropout"] = _try_backward(model, loss, setting, has_values)
-        moves = not all(parameter.is_set_to(before) for parameter, before in memory.items())
         has_dropout = any(isinstance(each, nn.Dropout | Dropout) for each in model.modules())
         has_state = bool(draws or [*model.buffers()] or has_dropout)
         needs_two = one_at_a_time and has_state and _needs_two_samples(model, examples.train[0])
     size, trained = (sum(parameter.nbytes for parameter in each) for each in (model.parameters(), memory))
     corrections = tuple(name for name in applies if applies[name])
     names = hugging_face.class_names(model) if len(shape) > 1 else ()
-    found = has_state, size, changed, moves, trained, corrections, draws and recomputes, names, needs_two
+    found = size, changed, trained, corrections, draws and recomputes, names, needs_two
     return Trial(*found, _has_statistics(model, buffers))
 
 

@@ -10,7 +10,6 @@ from typing import Any, cast
 import torch
 from torch import Tensor, nn
 from torch.autograd.graph import get_gradient_edge
-from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.algorithms.compression.scattered import Scattered, overlapping
@@ -20,7 +19,6 @@ from distsgd.models.layers import dropout_layers
 from distsgd.runner import autograd_graph, frozen
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.losses import (
-    IGNORED,
     WithExtraLoss,
     counted,
     cross_entropy,
@@ -31,7 +29,6 @@ from distsgd.runner.losses import (
 from distsgd.runner.precision import compiles, set_arithmetic, speedups_on
 from distsgd.runner.randomness import generator, seeded_torch
 from distsgd.runner.schema import Config
-from distsgd.runner.stacked_layers import StackedLayers, layers_of
 
 
 @dataclass
@@ -302,30 +299,6 @@ class Problem:
         if isinstance(share := divisor(batch, targets, parts), Tensor) or share > 1:
             loss = loss / share
         return loss if extra is None else loss + extra / parts
-
-    @cached_property
-    def _stacked_layers(self) -> StackedLayers | None:
-        return StackedLayers(layers, self.label_smoothing) if (layers := layers_of(self.model)) else None
-
-    def gradients(self, xs: Tensor, images: Tensor, labels: Tensor, out: Tensor) -> Tensor:
-        """Write the gradients at `xs` (W, d) into `out`, each on its own batch (W, B, ...). Return the losses (W,).
-
-        The results equal those of `gradient` up to rounding. The model must have no buffers and no dropout.
-        """
-        if self._stacked_layers and images.dim() == 5 and not (labels == IGNORED).any():
-            return self._stacked_layers.gradients(xs, images, labels, out)
-
-        def loss(x: Tensor, images: Tensor, labels: Tensor) -> Tensor:
-            pieces = [p.view(shape) for p, shape in zip(x.split(self.sizes), self.shapes, strict=True)]
-            logits = torch.func.functional_call(self.model, dict(zip(self.names, pieces, strict=True)), (images,))
-            return cross_entropy(logits, labels, smoothing=self.label_smoothing)
-
-        self._set_training(True)
-        # vmap cannot batch fused attention, and warns. Choosing another kernel costs 20 us, so we do it only for text.
-        with contextlib.nullcontext() if images.is_floating_point() else sdpa_kernel(SDPBackend.MATH):
-            gradients, losses = torch.func.vmap(torch.func.grad_and_value(loss))(xs, images, labels)
-        out.copy_(gradients)
-        return cast("Tensor", losses)
 
     @torch.no_grad()
     def evaluate(self, x: Tensor, batches: Iterable[tuple[Tensor, Tensor]]) -> Score:

@@ -7,7 +7,7 @@ The loss of both is the suboptimality f(x) - f(x*), where f is the mean of the f
 
 import copy
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Self
 
@@ -112,6 +112,10 @@ class Objective:
     seed: int
     rank: int
 
+    @property
+    def is_constant(self) -> bool:
+        return self.shift is None
+
     def __call__(self, draw: int) -> Batch:
         if self.shift is None:
             return self.A, self.b
@@ -154,16 +158,40 @@ class LeastSquares(Problem):
         residual = torch.mv(A, x).sub_(b)
         return residual.dot(residual).mul_(0.5), torch.mv(A.T, residual)
 
-    def gradients(self, xs: Tensor, A: Tensor, b: Tensor, out: Tensor) -> Tensor:
-        residuals = (A * xs[:, None]).sum(2).sub_(b)  # for matrices this small, `bmm` takes longer
-        torch.sum(A * residuals[..., None], 1, out=out)
-        return residuals.square_().sum(1).mul_(0.5)
-
     def evaluate(self, x: Tensor, batches: Iterable[Batch]) -> Score:
         for hessian, optimum in batches:
             error = x.double() - optimum
             return Score(correct=0, loss=float(error.dot(torch.mv(hessian, error))) / 2, samples=1, in_top5=math.nan)
         return Score(correct=0, loss=0.0, samples=0)
+
+
+class StackedSquares:
+    """What `StackedModel` is to a network."""
+
+    is_per_sample = False
+    is_rowwise_exact = True
+
+    def __init__(self, dimension: int) -> None:
+        self.rows = max(1, 2**16 // dimension**2)
+
+    def gradients(self, xs: Tensor, A: Tensor, b: Tensor, out: Tensor, *, scale: Any = None, **_: Any) -> Tensor:
+        residuals = (A * xs[:, None]).sum(2).sub_(b)  # for matrices this small, `bmm` takes longer
+        if scale is None:
+            torch.sum(A * residuals[..., None], 1, out=out)
+        else:
+            out.addcmul_((A * residuals[..., None]).sum(1), scale[:, None])
+        return residuals.square_().sum(1).mul_(0.5)
+
+    def scores(self, problems: Sequence[Any], xs: Tensor) -> Tensor:
+        """Score points (runs, k, d), each on the `Quadratics` of its run. Return (runs, k, 4)."""
+        errors = xs.double() - torch.stack([each.optimum for each in problems])[:, None]
+        scores = errors.new_tensor([0, 0, 1, math.nan]).repeat(*xs.shape[:2], 1)
+        scores[..., 1] = (errors @ torch.stack([each.hessian for each in problems]) * errors).sum(2) / 2
+        return scores
+
+    def squared_distances(self, problems: Sequence[Any], xs: Tensor) -> Tensor:
+        """Measure how far each of the points (runs, d) is from the optimum of its run."""
+        return (xs.double() - torch.stack([each.optimum for each in problems])).square_().sum(1)
 
 
 def _half_square(Ax: Tensor, b: Tensor) -> Tensor:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import pickle
 import random
 import threading
 from collections.abc import Iterator
@@ -55,6 +56,15 @@ def kept_generators() -> Iterator[None]:
         finally:
             random.setstate(python_state)
             np.random.set_state(numpy_state)
+
+
+def states_of_generators() -> object:
+    """Return a value that changes whenever something draws from a global generator."""
+    import numpy as np
+    import torch
+
+    of_torch = [torch.get_rng_state(), *(torch.cuda.get_rng_state_all() if torch.cuda.is_initialized() else ())]
+    return random.getstate(), pickle.dumps(np.random.get_state()), [each.numpy().tobytes() for each in of_torch]
 
 
 def seed_generators(seed: int, purpose: str, *keys: int) -> None:

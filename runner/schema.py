@@ -192,7 +192,7 @@ class ProblemSettings(Section):
     channels_last: bool
     accumulate: int = 1
     compile: bool
-    batched: bool
+    batched: bool | str  # "auto" is true, but is not hashed; real processes resolve it to false
     label_smoothing: float = 0.0
     train_samples: int  # only with problem=none
 

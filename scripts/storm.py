@@ -38,7 +38,7 @@ from distsgd.runner.emulation.cabling import CABLE
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runtimes.attendance import Attendance
 from distsgd.runner.training import simulation
-from distsgd.runner.training.simulated_run import simulate
+from distsgd.runner.training.stacks import simulate
 
 WORKERS, GRADIENT_S, DETECTION_S = 8, 0.1, 4.0
 TASK = (

@@ -72,7 +72,6 @@ LOAD_TORCH = {
     "hugging_face",
     "layered",
     "losses",
-    "stacked_layers",
     "network",
     "optimizer",
     "pieces",

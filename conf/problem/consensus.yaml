@@ -7,8 +7,8 @@ defaults:
 kind: consensus
 dimension: 10
 dtype: float64             # float32 | float64
-autocast: null             # the last five keys are for neural networks
+autocast: null             # the next four keys are for neural networks
 channels_last: false
 accumulate: 1
 compile: false
-batched: false
+batched: auto

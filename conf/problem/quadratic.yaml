@@ -12,8 +12,8 @@ heterogeneity: 1.0         # the mean squared norm of the workers' gradients at 
 distance: 100.0            # from the common start to the optimum
 noise: 0.0                 # sigma: a gradient gets normal noise with the expected squared norm sigma^2
 dtype: float64             # float32 | float64
-autocast: null             # the last five keys are for neural networks
+autocast: null             # the next four keys are for neural networks
 channels_last: false
 accumulate: 1
 compile: false
-batched: false
+batched: auto

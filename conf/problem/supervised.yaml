@@ -6,5 +6,5 @@ autocast: null             # null | bfloat16: mixed precision in the forward pas
 channels_last: false       # memory format of convolution weights and images
 accumulate: 1              # gradient accumulation: split each mini-batch into this many parts to save memory
 compile: false             # torch.compile the model
-batched: false             # in the simulator, train all workers in one pass; changes the rounding
+batched: auto              # the simulator trains all workers in one pass; false: one by one, with the bits of real processes
 label_smoothing: 0.0       # this share of each training label is spread over all classes; evaluations use none

@@ -1,4 +1,4 @@
-"""One worker's part in a round of gossip. `algorithms.worker.Worker` documents `mix` and `push`."""
+"""One worker's part in a round of gossip. `algorithms.worker.Worker` documents `mix`, `push` and `swap`."""
 
 from collections.abc import Generator
 from typing import Any
@@ -7,7 +7,7 @@ import torch
 
 from distsgd.algorithms.topology import Mixing
 from distsgd.algorithms.worker import Handle, Payload, Vector, Worker
-from distsgd.core.handles import Composed
+from distsgd.core.handles import Composed, then
 from distsgd.core.torch_shortcuts import version
 from distsgd.core.vectors import refuse_changed
 
@@ -70,3 +70,10 @@ def push(worker: Worker, x: Vector, w: float, P: Mixing) -> tuple[Vector, float,
     x *= kept  # on a regular graph it is also the message
     share[kept] = like = x, w * kept
     return *like, worker.exchange({j: share[p] for j, p in out.items()}, P.incoming[i], like)
+
+
+def swap(worker: Worker, messages: Payload | list[Payload], W: Mixing) -> Handle[list[Payload]]:
+    neighbours = W.outgoing[worker.rank]
+    each = messages if isinstance(messages, list) else [messages] * len(neighbours)
+    exchange = worker.exchange(dict(zip(neighbours, each, strict=True)), neighbours, like=each[0] if each else ())
+    return then(exchange, lambda received: [*received.values()])

@@ -148,8 +148,11 @@ class Member(ABC):
 
     @property
     def node(self) -> Group:
-        first = self.rank // self.per_node * self.per_node
-        return Group(tuple(range(first, first + self.per_node)))
+        return self.adjacent(self.per_node)
+
+    def adjacent(self, size: int) -> Group:
+        first = self.rank // size * size
+        return self.everyone if size == len(self.everyone.ranks) else Group(tuple(range(first, first + size)))
 
     @property
     def progress(self) -> int:
@@ -319,6 +322,9 @@ class Member(ABC):
 
     def push(self, x: Vector, w: float, P: Mixing) -> tuple[Vector, float, Handle[dict[int, Payload]]]:
         return gossip.push(cast("Worker", self), x, w, P)
+
+    def swap(self, messages: Payload | list[Payload], W: Mixing) -> Handle[list[Payload]]:
+        return gossip.swap(cast("Worker", self), messages, W)
 
     def gather(self, payload: Payload, group: Group) -> Handle[dict[int, Payload]]:
         """Send a payload to all other members now. Await it for everyone's, this worker's included."""

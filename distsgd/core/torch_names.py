@@ -21,6 +21,8 @@ NEEDED = {  # by feature and by owner. An owner is a path, a class to call, or a
         "torch.Tensor": "_base",
         "torch.nn.Module": "_apply",
         "torch.nn.modules.batchnorm": "_BatchNorm",
+        "torch._C._functorch": """_add_batch_dim _remove_batch_dim _vmap_increment_nesting _vmap_decrement_nesting
+            _set_vmap_fallback_warning_enabled""",
     },
     "precision=auto": {"torch._dynamo.config": "suppress_errors"},
     "DistributedOptimizer": {

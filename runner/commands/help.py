@@ -41,7 +41,7 @@ A virtual cluster (launcher=simulated): real gradients and simulated time, in on
   cost.compress_on=gpu    charge the time to compress: cpu (measured) or gpu (an estimate)
   failures.plan='[{worker: 3, dies_at_s: 12, returns_at_s: 20}]'  failures.timeout_s=60
   problem=none            simulate only the time, on any number of nodes; needs a cost
-  problem.batched=true    train all workers in one pass; faster, above all for small models
+  problem.batched=false   train one worker at a time: slower, but with the bits of real processes
 
 An emulated cluster (launcher=emulated): real processes on this machine over rate-limited links; takes cluster and cost
   cluster.inter.bandwidth=1.25e7    100 Mbit/s; `experiments doctor` says whether the kernel allows it

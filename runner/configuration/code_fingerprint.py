@@ -30,6 +30,7 @@ BUILT_IN = Path(__file__).with_name("built_in.json")
 EXTENDED = ("algorithms", "models")  # a module that a user adds to these packages is not in BUILT_IN
 IN_EVERY_RUN = ("distsgd.runner.optimizer", "distsgd.runner.losses", "distsgd.runner.quadratics")
 BY_NAME = re.compile(rb"import_module|__import__")
+DRAWS = re.compile(rb"(import|from) (random|secrets|uuid)\b|(np|numpy)\.random|urandom|\.seed\(\)")
 LIBRARIES = {"torch", "torchvision", "torchaudio", "torchgen", "functorch", "triton", "numpy", "scipy", "PIL"}
 """These are never the user's code, even when they are imported from the source tree in which they were built."""
 
@@ -75,6 +76,13 @@ def sources(config: Config) -> dict[str, Source]:
 
 def edits_built_in(config: Config) -> bool:
     return not built_in().keys().isdisjoint(sources(config))
+
+
+def method_draws(config: Config) -> bool:
+    """Return whether a user's method may make random generators. Unseeded ones would differ between its workers."""
+    modules = {target.rpartition(".")[0] for target in map(names.full, targets([config.algorithm]))}
+    own = (read(name) for name in modules if not _is_built_in(name))
+    return any(source and DRAWS.search(source.content) for source in own)
 
 
 def check(config: Config) -> None:

@@ -27,7 +27,8 @@ class Rules:
         check_size(config)
         require(not config.timing_only, "problem", "none", "only simulates time", "add launcher=simulated")
         remedy = "add launcher=simulated, or leave it out"
-        require(not config.problem.batched, "problem.batched", True, "is for virtual workers", remedy)
+        require(config.problem.batched is not True, "problem.batched", True, "is for virtual workers", remedy)
+        config["problem"]["batched"] = False
 
     def resolve_device(self, config: Config) -> None:
         if (count := local_ranks(config)) > (most := min(MOST_PROCESSES, int(memory() // LEAST_PROCESS_BYTES))):
@@ -113,13 +114,11 @@ class _Simulated(Rules):
             node_size.note_overridden(config, "cluster")
         if config.timing_only and config.evaluation.every != 1:
             raise ConfigError("evaluation.every", ..., "problem=none has nothing to evaluate", "leave it out")
-        enabled = {**config.problem, "accumulate": config.problem.accumulate > 1}
-        for key in ("autocast", "channels_last", "compile", "accumulate"):
-            if config.problem.batched and enabled[key]:
-                raise ConfigError("problem.batched", True, f"cannot be combined with problem.{key}", "leave one out")
-        problem = "virtual runs have no checkpoints, and running one again gives the same result"
-        require(config.checkpoint_every is None, "checkpoint_every", config.checkpoint_every, problem, "leave it out")
-        if "checkpoint_every_s" in config.typed and config.checkpoint_every_s is not None:
+        problem, remedy = "the simulator saves only by time", "leave it out, or set checkpoint_every_s"
+        require(config.checkpoint_every is None, "checkpoint_every", config.checkpoint_every, problem, remedy)
+        is_asked = "checkpoint_every_s" in config.typed and config.checkpoint_every_s is not None
+        if is_asked and (config.timing_only or not config.problem.batched):
+            problem = "only the simulator's stacked engine has checkpoints, and running again gives the same result"
             raise ConfigError("checkpoint_every_s", config.checkpoint_every_s, problem, "leave it out")
 
     def resolve_device(self, config: Config) -> None:

@@ -38,12 +38,6 @@ def check(config: Config, dataset: Dataset, launcher: Rules, steps: int) -> None
         model = model | {"weights": None}
     one_at_a_time = config.batch_size == config.problem.accumulate
     trial = try_network(model, examples, (name, "=".join(setting)), one_at_a_time)
-    if trial.keeps_state and config.problem.batched:
-        problem = f"{name} has BatchNorm or dropout, which need a separate state for each worker"
-        raise ConfigError("problem.batched", True, problem, "leave it out, or choose mlp or lenet")
-    if trial.moves_parameters and config.problem.batched:
-        problem = f"{name} moves its parameters in its forward pass, which a batched pass cannot do"
-        raise ConfigError("problem.batched", True, problem, "leave it out")
     if trial.needs_two_samples:
         problem = f"{name} has BatchNorm layers that cannot train on one sample at a time"
         raise ConfigError("batch_size", config.batch_size, problem, f"use batch_size={2 * config.batch_size} or more")

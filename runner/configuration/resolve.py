@@ -7,13 +7,14 @@ import copy
 import json
 import pickle
 from functools import lru_cache
+from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 from distsgd.core.conf import names
 from distsgd.core.conf.build import renamed
 from distsgd.runner import data
 from distsgd.runner.cluster import make
-from distsgd.runner.config import check_target, iterations, scaled_lr
+from distsgd.runner.config import check_target, iterations, scaled_lr, select
 from distsgd.runner.configuration import (
     analytic,
     fine_tuning,
@@ -35,7 +36,8 @@ from distsgd.runner.configuration.method import resolve_method
 from distsgd.runner.data.files import notes
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.identity import PROVENANCE, UNKNOWN, chosen
-from distsgd.runner.runs.folder import check_writable, run_folder
+from distsgd.runner.runs import configured
+from distsgd.runner.runs.folder import RunFolder, check_writable, run_folder
 from distsgd.runner.runs.permissions import exists
 from distsgd.runner.schema import Composed, Config
 
@@ -96,12 +98,26 @@ def resolve(composed: Composed) -> Config:
             notes[f"{', '.join(colon_targets)}: {note}"] = None
         config.clear()
         config.update(earlier)
+    if _is_one_by_one(config) and not _was_one_by_one(run_folder(config)):
+        config["problem"]["one_by_one"] = True  # or it would have the identity of problem.batched=auto
     if dataset is not None and not config.is_analytic and not exists(run_folder(config)):
         repeating.check(config, dataset)
     if not config.dry_run:
         check_writable(config.results_dir)
     composed.update(config)  # a plain dict was copied above
     return config
+
+
+def _is_one_by_one(config: Config) -> bool:
+    return config.launcher.simulated and not (config.timing_only or config.problem.batched)
+
+
+def _was_one_by_one(folder: Path) -> bool:
+    """Return whether the folder holds a run from the time when that was the default."""
+    try:
+        return select(configured.part(RunFolder(folder).config_file, "problem"), "problem.batched") is False
+    except (OSError, ValueError):
+        return False
 
 
 def _record_provenance(config: Config, dataset: "Dataset | None") -> None:
@@ -135,7 +151,7 @@ class Resolver:
             config.update(pickle.loads(self._known[without_seed]) | {"seed": config["seed"]})
             return _promoted(config)
         resolved = resolve(config)
-        if not any(key in resolved for key in PROVENANCE):  # `provenance.record` looks at each seed's own folder
+        if not (any(key in resolved for key in PROVENANCE) or _is_one_by_one(resolved)):  # each seed's folder counts
             self._known[without_seed] = pickle.dumps(resolved)
         return resolved
 
@@ -198,8 +214,6 @@ def _resolve_batches(config: Config, dataset: "Dataset | None") -> int:
     elif getattr(dataset, "judged_by", "top1") == "loss":
         config["judged_by"] = "loss"
         config["tokens_per_sample"] = getattr(dataset, "tokens_per_sample", dataset.shape[0])
-        is_ragged = config.dataset.get("format") == "chat" and config.problem.batched
-        require(not is_ragged, "problem.batched", True, "needs samples of one length, unlike chats", "leave it out")
         if (bytes_per_token := getattr(dataset, "bytes_per_token", None)) is not None:
             config["bytes_per_token"] = bytes_per_token
     from distsgd.runner.configuration.samplers import remarks

@@ -13,6 +13,8 @@ if TYPE_CHECKING:
 
 COMPILES_FROM = 1e17
 """FLOP per GPU. That is 13 minutes on an A100 at 40 % of its peak, and compiling takes a minute or two."""
+STACKED_BELOW = 1e11
+"""FLOP per gradient. That takes an A100 a millisecond, so stacking gains more than bfloat16, which prevents it."""
 OVERRIDES = {"bfloat16": "problem.autocast", "channels_last": "problem.channels_last", "compile": "problem.compile"}
 CROPS = "can_scale_on_device"
 WORDS = {"bfloat16": "bfloat16 autocast", "tf32": "TF32", "channels_last": "channels_last", "compile": "torch.compile"}
@@ -25,8 +27,6 @@ def check(config: Config) -> None:
         require(not problem.autocast, "precision", precision, "contradicts problem.autocast", "leave one out")
     if precision != "auto":
         require(problem.dtype == "float32", "precision", precision, "contradicts problem.dtype", "leave one out")
-    if precision == "bfloat16":
-        require(not problem.batched, "precision", precision, "cannot be combined with problem.batched", "leave one out")
     if config.timing_only or (config.device == "cpu" and precision != "bfloat16"):
         if precision == "tf32":
             notes["precision=tf32: has no effect without a GPU"] = None
@@ -53,10 +53,12 @@ def choose(config: Config, model: Node, dataset: "Dataset", steps: int) -> None:
         return
     is_long = flops * config.batch_size * steps >= COMPILES_FROM
     may_compile = config.precision == "auto" and not config.launcher.has_cluster
+    is_small = len(dataset.shape) > 1 and flops * config.batch_size < STACKED_BELOW
+    is_stacked = config.problem.batched and is_small and config.precision != "bfloat16"
     suits = {
-        "bfloat16": config.precision != "tf32" and found.takes_bfloat16 and not config.problem.batched,
+        "bfloat16": config.precision != "tf32" and found.takes_bfloat16 and not is_stacked,
         "tf32": True,
-        "channels_last": found.takes_channels_last and not config.problem.batched,
+        "channels_last": found.takes_channels_last and not is_stacked,
         "compile": may_compile and is_long and not found.has_dropout,
         "in_place": True,
         "crops": hasattr(type(dataset), CROPS) and getattr(dataset, CROPS),  # a wrapper may only forward the attribute

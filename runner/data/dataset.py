@@ -242,16 +242,26 @@ class Direct:
         pass
 
 
-def side_by_side(batches: Sequence[Batches]) -> Callable[[int], Batch]:
-    """Return a function that stacks a draw of these adjacent ranks, as `together` does."""
-    first = batches[0]
-    if type(first) is not Direct or not isinstance(first.sampler, Sampler):
-        return lambda draw: together(batches, [draw] * len(batches))
-    ranks, sampler = range(first.rank, first.rank + len(batches)), first.sampler
+def side_by_side(runs: Sequence[Sequence[Batches]]) -> Callable[[int], Batch]:
+    """Return a function that stacks a draw of the same adjacent ranks in several runs, as `together` does."""
+    every, firsts = [each for run in runs for each in run], [run[0] for run in runs]
+    if all(getattr(each, "is_constant", False) for each in every):
+        batch = together(every, [0] * len(every))
+        return lambda _: batch
+    direct = [each for each in firsts if type(each) is Direct and isinstance(each.sampler, Sampler)]
+    if len(direct) < len(runs):
+        return lambda draw: together(every, [draw] * len(every))
+    dataset, ranks = direct[0].dataset, range(direct[0].rank, direct[0].rank + len(runs[0]))
+    ignores_seed = type(dataset) is InMemory and not (dataset.crop_padding or dataset.flip)
 
     def drawn(draw: int) -> Batch:
-        x, y = first.dataset.train_batch(sampler.indices_of(ranks, draw), seed=first.seed, epoch=sampler.epoch_of(draw))
-        return x.unflatten(0, (len(ranks), -1)), y.unflatten(0, (len(ranks), -1))
+        epoch, indices = direct[0].sampler.epoch_of(draw), [each.sampler.indices_of(ranks, draw) for each in direct]
+        indices = [torch.cat(indices)] if ignores_seed and indices[1:] else indices
+        made = [
+            dataset.train_batch(own, seed=each.seed, epoch=epoch) for own, each in zip(indices, direct, strict=False)
+        ]
+        x, y = map(torch.cat, zip(*made, strict=True)) if made[1:] else made[0]
+        return x.view(len(every), -1, *x.shape[1:]), y.view(len(every), -1, *y.shape[1:])
 
     return drawn
 
@@ -259,7 +269,7 @@ def side_by_side(batches: Sequence[Batches]) -> Callable[[int], Batch]:
 def together(batches: Sequence[Batches], draws: Sequence[int]) -> Batch:
     """Stack one batch from each of N ranks: x (N, B, C, H, W) and y (N, B)."""
     direct = [each for each in batches if isinstance(each, Direct)]
-    if len(direct) == len(batches) and all(each.dataset is direct[0].dataset for each in direct):
+    if len(direct) == len(batches) and len({(id(each.dataset), each.seed) for each in direct}) == 1:
         epochs = {direct[0].sampler.epoch_of(draw) for draw in draws}
         if len(epochs) == 1:  # augmentation depends on the epoch, so only then can one call make all batches
             indices = [each.sampler.indices(each.rank, draw) for each, draw in zip(direct, draws, strict=True)]

@@ -129,6 +129,22 @@ class OwnShards(Sampler):
             return order[torch.arange(step * self.batch_size, (step + 1) * self.batch_size) % len(order)]
         return order[step * self.batch_size : (step + 1) * self.batch_size]
 
+    def indices_of(self, ranks: range, draw: int) -> Tensor:
+        if type(self).indices is not OwnShards.indices:
+            return super().indices_of(ranks, draw)
+        epoch, step = divmod(draw, self.iterations_per_epoch)
+        return self._table(epoch)[step, ranks.start : ranks.stop].flatten()
+
+    @cached_property
+    def _table(self) -> Callable[[int], Tensor]:
+        return lru_cache(maxsize=1)(self._list)
+
+    def _list(self, epoch: int) -> Tensor:
+        """Return the batches of an epoch, (steps, ranks, batch_size)."""
+        places = torch.arange(self.iterations_per_epoch * self.batch_size).view(-1, self.batch_size)
+        orders = (self._permute(rank, epoch) for rank in range(self.ranks))
+        return torch.stack([order[places % len(order)] for order in orders], 1)
+
 
 class ByLabel(OwnShards):
     """Sorts the samples by class (text: by document) and cuts them into one equal shard per rank.

@@ -106,3 +106,7 @@ class Renumbered(Sampler):
 
     def indices(self, rank: int, draw: int) -> Tensor:
         return self.numbers[self.base.indices(rank, draw)]
+
+    def indices_of(self, ranks: range, draw: int) -> Tensor:
+        indices_of = getattr(type(self.base), "indices_of", Sampler.indices_of)  # a user's sampler may have any class
+        return self.numbers[indices_of(self.base, ranks, draw)]

@@ -49,8 +49,6 @@ def _slow_imports(config: Settings) -> Iterator[str]:
         yield "peft" if config.model.get("lora") else "transformers.modeling_utils"
     if config.launcher.emulated:
         yield "pyroute2"
-    if config.problem.batched and not config.is_analytic and models.traits(model).file != "small":
-        yield "torch._dynamo"  # torch.func imports it; the small models are stacked without it
     several_gpus = (Config(config).gpus_per_worker or 1) > 1  # None if the configuration is not resolved yet
     if not config.launcher.simulated and (several_gpus or any(map(_may_send_gradients, targets(config.algorithm)))):
         yield "torch._dynamo"  # DistributedDataParallel imports it

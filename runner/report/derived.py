@@ -50,7 +50,7 @@ def with_hidden_settings(rows: list[Row]) -> list[Row]:
         configured = [row["run"].settings for row in alike] if len(alike) > 1 else []
         for key in differing(configured):
             follows_seed = all(each.get(key) == each.get("seed") for each in configured)
-            if key not in ("lr", *RATES, *PROVENANCE) and not follows_seed:
+            if key not in ("lr", "problem.batched", *RATES, *PROVENANCE) and not follows_seed:
                 for row, settings in zip(alike, configured, strict=True):
                     told = [row.get("settings"), f"{key}={as_typed(settings.get(key))}"]
                     row["settings"] = ", ".join(filter(None, told))

@@ -105,6 +105,10 @@ class RowWriter:
         if time.monotonic() - self.flushed >= self.flush_s:
             self.flush()
 
+    def write_lines(self, lines: str) -> None:
+        """Add rows that are already encoded, instead of using `write`. They wait for the next `flush`."""
+        self._unwritten += lines.encode()
+
     def flush(self) -> None:
         with contextlib.suppress(*[UnwritableError] * self.goes_on):
             self.store()

@@ -3,7 +3,7 @@
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Literal
 
 from distsgd.runner.runs.divergence import ends_runs, has_diverged
 from distsgd.runner.runs.metrics import score_key
@@ -20,8 +20,13 @@ class Progress:
     evaluations_since: int = 0
     first_loss: float | None = None
 
+    def ending(self, config: Config, scores: Mapping[str, Any]) -> Literal["rule", "growth"] | None:
+        """Count an evaluation. Return why the run ends with it, if it does."""
+        is_told = self.must_stop(config, scores)
+        return "growth" if self.has_blown_up(config, scores) else "rule" if is_told else None
+
     def must_stop(self, config: Config, scores: Mapping[str, Any]) -> bool:
-        """Count an evaluation, and return whether the run ends with it."""
+        """Count an evaluation, and return whether a rule ends the run."""
         rules = config.evaluation
         if ends_runs(config) and has_diverged(scores):
             return True

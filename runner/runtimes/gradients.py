@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import torch
 from torch import Tensor
@@ -28,9 +28,6 @@ from distsgd.runner.problem import Problem
 Gradients = tuple[Sequence[Tensor], Sequence[Vector]]  # a loss () and a gradient (d,) for each GPU of a worker
 Item = TypeVar("Item")
 Result = TypeVar("Result")
-
-CHUNK_BYTES = 8 * 2**20
-"""The size of all iterates in one batched pass. Each pass costs milliseconds, but larger ones overflow the caches."""
 
 
 class Work(Protocol):
@@ -69,6 +66,19 @@ class NoGradients(Source):
 
     def result(self) -> Gradients:
         return (), (STAND_IN,)  # type: ignore[return-value]
+
+
+@dataclass
+class Echo(Source):
+    """Its gradient at x is x."""
+
+    x: Any = None
+
+    def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int) -> Work:
+        return Echo(x)
+
+    def result(self) -> Gradients:
+        return (), (self.x,)
 
 
 class Replicas:
@@ -198,21 +208,22 @@ class Pool(Source):
 
 
 class Batched(Pool):
-    """Computes several gradients in one pass, which rounds differently from `Pool`.
+    """Lets the requested gradients share the passes of a model without buffers and dropout.
 
     Only virtual time decides which gradients share a pass, so a run is still reproducible.
     """
 
+    def __init__(self, replicas: Replicas, batches: Sequence[Batches], model: Any) -> None:
+        super().__init__(replicas, batches)
+        self.model = model
+
     def _compute(self, jobs: list[_Job]) -> None:
-        if len(jobs) == 1:  # a batched pass would take several times as long
-            super()._compute(jobs)
-        else:
-            size = max(16, CHUNK_BYTES // self.replicas.problem.x0.nbytes)
-            self.replicas.map(self._compute_chunk, [jobs[i : i + size] for i in range(0, len(jobs), size)])
+        rows = self.model.rows
+        self.replicas.map(self._compute_chunk, [jobs[at : at + rows] for at in range(0, len(jobs), rows)])
 
     def _compute_chunk(self, jobs: list[_Job]) -> None:
-        images, labels = together([job.batches for job in jobs], [job.draw for job in jobs])
+        inputs, labels = together([job.batches for job in jobs], [job.draw for job in jobs])
         xs = torch.stack([job.x for job in jobs])
-        losses = self.replicas.mine().gradients(xs, images, labels, gradients := torch.empty_like(xs))
+        losses = self.model.gradients(xs, inputs, labels, gradients := torch.empty_like(xs), buffers={}, keys=())
         for job, loss, g in zip(jobs, losses.unbind(), gradients.unbind(), strict=True):
             job.done = loss, g

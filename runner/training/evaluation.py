@@ -189,41 +189,52 @@ def scores(distance: float, own: Score, together: Score, bytes_sent: int) -> lis
     return [distance, *_sums(own), *_sums(together), bytes_sent]
 
 
-def of_centre(parts: Tensor) -> Row:
-    """Combine the (correct, loss, samples) of all processes into the centre's scores."""
-    correct, loss, samples = parts.sum(0).tolist()
+def of_centre(correct: float, loss: float, samples: float) -> Row:
     return {"top1_centre": correct / samples, "loss_centre": finite(loss / samples)}
 
 
 def fold(table: Tensor, per_worker: int, there: Sequence[int] | None = None) -> Row:
     """Combine the `partial_scores` of all processes, float64 (processes, 16) in rank order, into one evaluation."""
+    return folded(table[None], per_worker, there)[0]
+
+
+def folded(tables: Tensor, per_worker: int, there: Sequence[int] | None = None) -> list[Row]:
+    """Do what `fold` does for the tables of several runs."""
     counted = list(there) if there else slice(None)  # the workers that count
-    table, centre, rest = table[:, :8].contiguous(), table[:, 8:11].contiguous(), table[:, 11:]
-    by_worker = table.view(-1, per_worker, 8)[counted]
-    _, own_correct, own_loss, own_samples, *_, bytes_sent = by_worker.sum(1).unbind(1)
-    scored = bool(own_samples.any())
-    top1, loss = own_correct / own_samples, own_loss / own_samples
-    mean_correct, mean_loss, samples = table[:, 4:7].sum(0).tolist()
-    distances = by_worker[:, 0, 0]
-    _, mean_top5, centre_top5, train_loss, train_samples = rest.sum(0).tolist()
-    own_top5 = rest[:, 0].reshape(-1, per_worker)[counted].sum(1) / own_samples
-    top5 = {"top5_mean_model": mean_top5 / samples, "top5_workers_mean": float(own_top5.mean()) if scored else None}
-    if centre.any():
-        top5["top5_centre"] = centre_top5 / float(centre[:, 2].sum())
-    return {
-        "top1_mean_model": mean_correct / samples,
-        "top1_workers_mean": float(top1.mean()) if scored else None,
-        "top1_workers_std": float(top1.std(correction=0)) if scored else None,
+    table, centre, rest = tables[..., :8].contiguous(), tables[..., 8:11].contiguous(), tables[..., 11:]
+    by_worker = table.view(len(tables), -1, per_worker, 8)[:, counted]
+    _, own_correct, own_loss, own_samples, *_, bytes_sent = by_worker.sum(2).unbind(2)
+    distances = by_worker[:, :, 0, 0]
+    columns = [distances.mean(1), distances.amax(1), bytes_sent.mean(1)]
+    if own_samples.any():
+        top1, top5 = own_correct / own_samples, rest[..., 0].reshape(len(tables), -1, per_worker)[:, counted].sum(2)
+        deviations = torch.stack([each.std(correction=0) for each in top1])  # all at once would round differently
+        columns += [top1.mean(1), deviations, (own_loss / own_samples).mean(1), (top5 / own_samples).mean(1)]
+    parts = torch.stack(columns, 1), table[..., 4:7].sum(1), centre.sum(1), rest.sum(1)
+    return [_named(*each) for each in zip(*(part.tolist() for part in parts), strict=True)]
+
+
+def _named(of_workers: list[float], of_mean: list[float], centre: list[float], rest: list[float]) -> Row:
+    distance, largest, bytes_sent, *own = of_workers
+    top1, deviation, loss, own_top5 = own or [None] * 4
+    (correct, mean_loss, samples), (_, mean_top5, centre_top5, train_loss, train_samples) = of_mean, rest
+    row: Row = {
+        "top1_mean_model": correct / samples,
+        "top1_workers_mean": top1,
+        "top1_workers_std": deviation,
         "top1_centre": None,
         "loss_mean_model": finite(mean_loss / samples),
-        "loss_workers_mean": finite(float(loss.mean())) if scored else None,
-        "consensus_distance": finite(float(distances.mean())),
-        "consensus_distance_max": finite(float(distances.max())),
-        "bytes_sent": round(float(bytes_sent.mean())),
-        **({"train_loss": finite(train_loss / train_samples)} if train_samples else {}),
-        **({} if math.isnan(mean_top5) else top5),
-        **(of_centre(centre) if centre.any() else {}),
+        "loss_workers_mean": loss and finite(loss),
+        "consensus_distance": finite(distance),
+        "consensus_distance_max": finite(largest),
+        "bytes_sent": round(bytes_sent),
     }
+    if train_samples:
+        row["train_loss"] = finite(train_loss / train_samples)
+    if not math.isnan(mean_top5):
+        row |= {"top5_mean_model": mean_top5 / samples, "top5_workers_mean": own_top5}
+        row |= {"top5_centre": centre_top5 / centre[2]} if centre[2] else {}
+    return row | of_centre(*centre) if centre[2] else row
 
 
 def gather(row: list[float], group: dist.ProcessGroup | None = None) -> Tensor:

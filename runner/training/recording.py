@@ -198,10 +198,8 @@ class Recorder:
 
     def must_stop(self, scores: Row, step: int) -> bool:
         """Return whether the run ends early, with this evaluation."""
-        if self.progress.must_stop(self.config, scores):
-            self.stopped_at = step
-        if self.progress.has_blown_up(self.config, scores):
-            self._track_divergence("growth", step, lost=True)
+        if reason := self.progress.ending(self.config, scores):
+            self._track_divergence("growth", step, lost=reason == "growth")
             self.stopped_at = step
         return self.stopped_at is not None
 

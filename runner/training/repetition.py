@@ -22,7 +22,7 @@ from distsgd.runner.configuration.graphs import make_graph
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
 from distsgd.runner.schema import Config
 from distsgd.runner.training.recording import Recorder
-from distsgd.runner.training.simulation import Simulation, Sizes
+from distsgd.runner.training.simulation import Simulation
 
 WINDOW = 4  # the cycles to compare; no message is in flight this long, so earlier cycles have no influence
 ROUNDING = 1e-12  # equal cycles may differ by this fraction of the trial's time
@@ -32,18 +32,30 @@ GAIN = 3  # a trial pays off only if the run is at least this many times longer
 Counters = tuple[float, float, int]  # a worker's clock, its seconds of waiting and the bytes that it has sent
 
 
+def counters_of(worker: VirtualWorker) -> tuple[float, float, int, float]:
+    """Return a worker's `Counters`, and the seconds for which its network card is still busy."""
+    now, split = worker.engine.now, worker.breakdown
+    return now, split.wait_s, split.bytes_sent, worker.cluster.network.backlog_s(worker.rank, now)
+
+
+def is_steady(table: np.ndarray, cycle: int) -> bool:
+    """Return whether all cycles of (workers, steps, 4) counters take the same time and build up no backlog."""
+    time_s, wait_s, sent, backlog_s = (table[:, cycle:] - table[:, :-cycle]).transpose(2, 0, 1)
+    errors = [time_s - time_s[0, 0], wait_s - wait_s[:, :1], sent - sent[:, :1], backlog_s]
+    return bool(np.abs(errors).max() <= ROUNDING * table[..., 0].max())
+
+
 class Trial:
     """Simulates a short run, and keeps the counters of all workers after each step."""
 
-    def __init__(self, config: Config, steps: int, marks: list[int], sizes: Sizes) -> None:
-        simulation = Simulation(config, torch.device("cpu"), steps, sizes)
-        engine, network = simulation.cluster.engine, simulation.cluster.network
+    def __init__(self, config: Config, steps: int, marks: list[int]) -> None:
+        simulation = Simulation(config, torch.device("cpu"), steps)
         rows = [[(0.0, 0.0, 0, 0.0)] for _ in simulation.cluster.workers]
         self.staleness = {step: Counter[int]() for step in marks}  # the histogram up to each of these steps
 
         def record(worker: VirtualWorker, _: object) -> None:
             own, split = rows[worker.rank], worker.breakdown
-            own.append((engine.now, split.wait_s, split.bytes_sent, network.backlog_s(worker.rank, engine.now)))
+            own.append(counters_of(worker))
             if split.staleness and len(own) - 1 in self.staleness:
                 self.staleness[len(own) - 1].update(split.staleness)
 
@@ -52,13 +64,6 @@ class Trial:
         self.steps, self.staleness[steps] = steps, simulation.staleness
         self.rows = rows  # a worker that collects messages after its last step has an extra row
         self.table = np.array([own[: steps + 1] for own in rows], dtype=np.float64)  # (workers, steps + 1, 4)
-
-    def is_steady(self, cycle: int, start: int, end: int) -> bool:
-        """Return whether all cycles between two steps take the same time on all workers and build up no backlog."""
-        window = self.table[:, start : end + 1]
-        time_s, wait_s, sent, backlog_s = (window[:, cycle:] - window[:, :-cycle]).transpose(2, 0, 1)
-        errors = [time_s - time_s[0, 0], wait_s - wait_s[:, :1], sent - sent[:, :1], backlog_s]
-        return bool(np.abs(errors).max() <= ROUNDING * self.table[..., 0].max())
 
 
 @dataclass
@@ -123,12 +128,12 @@ class Replayed:
             recorder.step()
 
 
-def find(config: Config, sizes: Sizes | None = None) -> Pace | None:
+def find(config: Config) -> Pace | None:
     """Extrapolate a timing-only run. Return None if its steps do not repeat, or if it is too short to gain time."""
-    sizes = sizes or Sizes(make.iterations_per_epoch(config), None)
-    if (cycle := _cycle(config, sizes.per_epoch)) is None:
+    per_epoch = make.iterations_per_epoch(config)
+    if (cycle := _cycle(config, per_epoch)) is None:
         return None
-    length, window = iterations(config, sizes.per_epoch), WINDOW * cycle
+    length, window = iterations(config, per_epoch), WINDOW * cycle
     compression = make_compression(config, make_algorithm(config))
     while compression and 3 * window < compression.backlog * cycle:  # a shorter trial may add rounds at its end
         window *= 2
@@ -139,9 +144,9 @@ def find(config: Config, sizes: Sizes | None = None) -> Pace | None:
         if GAIN * steps > length:
             return None
         cut = steps - window
-        trial = Trial(config, steps, [cut, *(cut - period for period in periods)], sizes)
+        trial = Trial(config, steps, [cut, *(cut - period for period in periods)])
         for period in periods:
-            if trial.is_steady(period, cut - window, cut):
+            if is_steady(trial.table[:, cut - window : cut + 1], period):
                 return Pace(trial, period, cut, (length - steps) // period)
         window *= GROWTH
 

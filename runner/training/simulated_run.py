@@ -1,4 +1,4 @@
-"""A whole run in the simulator. It writes the same files as a run on real processes."""
+"""A whole run on the event engine. It writes the same files as a run on real processes."""
 
 from contextlib import closing
 from functools import partial
@@ -10,33 +10,27 @@ from distsgd.runner.cluster.make import iterations_per_epoch
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.metrics import SCORES
 from distsgd.runner.runs.run import write_summary
-from distsgd.runner.runs.tracking import tracked
 from distsgd.runner.schema import Config
 from distsgd.runner.training import lessons, repetition
 from distsgd.runner.training.recording import Journal, Recorder
 from distsgd.runner.training.saving import save_model
 from distsgd.runner.training.simulation import Simulation
-from distsgd.runner.training.stacked_run import simulate_stacked
-from distsgd.runner.training.stacked_training import can_stack
 from distsgd.runner.training.summary import summarise
+from distsgd.runner.training.task import Task
 from distsgd.runner.training.virtual_evaluation import EvaluatedRun, Evaluator
 
 NOT_EVALUATED: Row = dict.fromkeys((*SCORES, "batch_norm"))
 
 
-def simulate(config: Config, folder: Path, device: torch.device) -> None:
-    """Run the configured algorithm on the virtual cluster, and write the results to `folder`."""
-    with tracked(config, folder):
-        if config.timing_only and (pace := repetition.find(config)) is not None:
-            _write_extrapolated(config, folder, pace)
-        elif not config.timing_only and can_stack(config):
-            simulate_stacked(config, folder, device)
-        else:
-            _write_simulated(config, folder, device)
+def simulate_events(config: Config, folder: Path, task: Task | None) -> None:
+    """Write the results of a run to `folder`. A timing-only run has no task."""
+    if task is None and (pace := repetition.find(config)) is not None:
+        _write_extrapolated(config, folder, pace)
+    else:
+        _write_simulated(config, folder, Simulation(config, torch.device("cpu"), task=task))
 
 
-def _write_simulated(config: Config, folder: Path, device: torch.device) -> None:
-    simulation = Simulation(config, device)
+def _write_simulated(config: Config, folder: Path, simulation: Simulation) -> None:
     workers, replicas = simulation.cluster.workers, simulation.replicas
     lesson = lessons.find(config, folder) if replicas and not config.save_model else None  # a lesson has no weights
     if lesson is not None:
@@ -52,6 +46,7 @@ def _write_simulated(config: Config, folder: Path, device: torch.device) -> None
                 evaluator.keep = partial(save_model, config, folder, replicas.problem, simulation.task.dataset)
             final = EvaluatedRun(simulation, evaluator.evaluate, recorders).run()
             final["batch_norm"] = config.batch_norm if replicas.buffers else None
+            final["engine"] = "events"
         for recorder in recorders:
             recorder.close()
     totals = torch.tensor([recorders[worker.rank].totals() for worker in workers if worker.task], dtype=torch.float64)

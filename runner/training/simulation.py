@@ -4,7 +4,7 @@ import copy
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 import torch
 
@@ -21,7 +21,7 @@ from distsgd.runner.errors import RunFailedError
 from distsgd.runner.machine.memory import seldom_collecting
 from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.runtimes.attendance import Attendance
-from distsgd.runner.runtimes.gradients import Batched, NoGradients, Pool, Replicas, Source
+from distsgd.runner.runtimes.gradients import Batched, Echo, NoGradients, Pool, Replicas, Source
 from distsgd.runner.runtimes.virtual.failure_injection import Mishaps
 from distsgd.runner.runtimes.virtual.messages import LocalBatchQueue
 from distsgd.runner.runtimes.virtual.simulator import Cluster, VirtualWorker
@@ -36,43 +36,42 @@ def _ignore(*_: object) -> None:
     pass
 
 
-class Sizes(NamedTuple):
-    """What the times of a run depend on in its data and its model."""
-
-    per_epoch: int
-    model_bytes: int | None
-
-
 class Simulation:
     """The parts of a simulated run. `device` computes the gradients, and `steps` overrides the configured length.
 
-    With `sizes`, it only simulates the time, as it does for problem=none.
+    It trains a `task`, or makes its own. With `like` instead, it only has the sizes of that task, and its gradient at x
+    is x itself.
     """
 
     def __init__(
-        self, config: Config, device: torch.device, steps: int | None = None, sizes: Sizes | None = None
+        self,
+        config: Config,
+        device: torch.device,
+        steps: int | None = None,
+        *,
+        task: Task | None = None,
+        like: Task | None = None,
     ) -> None:
         self.config = config
         self.size, self.processes, self.gpus_per_worker = config.workers, config.ranks, config.gpus_per_worker
         self.algorithm = make_algorithm(config)
         self.algorithms: dict[int, Algorithm] = {}  # a copy for each worker and server, as on real processes
         self.replicas: Replicas | None = None
-        if sizes or config.timing_only:
-            self.per_epoch, model_bytes = sizes or Sizes(make.iterations_per_epoch(config), None)
-            self.source: Source = NoGradients()
-        else:
-            self.task = Task(config, device)
-            self.per_epoch, self.replicas = self.task.per_epoch, self.task.replicas
-            model_bytes = self.replicas.problem.nbytes
-            self.source = (Batched if config.problem.batched else Pool)(self.replicas, self.task.make_batches())
-        problem = None if self.replicas is None else self.replicas.problem
+        self.source: Source = NoGradients() if config.timing_only else Echo()
+        if like is None and not config.timing_only:
+            self.task = like = task or Task(config, device)
+            self.replicas, batches, model = like.replicas, like.make_batches(), like.stacked_model
+            shares_passes = model is not None and model.is_per_sample and not like.replicas.buffers
+            self.source = Batched(like.replicas, batches, model) if shares_passes else Pool(like.replicas, batches)
+        self.per_epoch = make.iterations_per_epoch(config) if like is None else like.per_epoch
+        problem = None if like is None else like.replicas.problem
         compression, cost = make_compression(config, self.algorithm), make.cost(config)
         self.cluster = Cluster(
             make.network(config),
             cost,
             make.seconds_of(config),
             self.source,
-            vector_bytes=make.vector_bytes(cost, model_bytes),
+            vector_bytes=make.vector_bytes(cost, None if problem is None else problem.nbytes),
             own_bytes=0 if problem is None else whole_bytes(config, problem, self.algorithm, compression),
             gpus_per_worker=self.gpus_per_worker,
             seed=config.seed,

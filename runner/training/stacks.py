@@ -1,17 +1,37 @@
-"""A stack is a group of simulated runs that one process trains together."""
+"""A stack is a group of simulated runs that one process trains together. This module chooses their engine.
+
+One rule decides: try the stacked engine on all of them, and if the method needs more, start again with fewer. A single
+run that cannot be stacked gets the event engine, which also reports a method's own mistakes.
+"""
 
 import json
 import math
-from collections.abc import Sequence
+import shutil
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from contextlib import ExitStack, closing
 from pathlib import Path
+from typing import TypeVar
 
 import torch
 
+from distsgd.runner.cluster import make
+from distsgd.runner.configuration import code_fingerprint
+from distsgd.runner.identity import VIRTUAL_GROUPS
 from distsgd.runner.randomness import seed_generators
+from distsgd.runner.runs import checkpoints
+from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runs.tracking import tracked
+from distsgd.runner.runtimes.stacked.worker import DifferentRunsError, rate_of, seed_of
 from distsgd.runner.schema import Config
-from distsgd.runner.training.simulated_run import simulate
+from distsgd.runner.training.simulated_run import simulate_events
+from distsgd.runner.training.stacked.course import Course, Run
+from distsgd.runner.training.stacked.stack import train_stack
+from distsgd.runner.training.task import Task
 
-MOST_RUNS = 128  # of one stack
+T = TypeVar("T")
+MOST_RUNS = 128  # of one process, which has two open files for each
+STACK_BYTES = 2**24  # of all iterates of a stack with several runs. A larger one would only overflow the caches
+MAY_DIFFER = ("seed", "split_fingerprint", "typed", "choices", *VIRTUAL_GROUPS)
 
 
 def stacks_of(configs: Sequence[Config], at_once: int) -> list[list[int]]:
@@ -19,19 +39,90 @@ def stacks_of(configs: Sequence[Config], at_once: int) -> list[list[int]]:
 
     The runs of a stack share a process, so they must agree in `launcher`, `device` and `threads_per_worker`.
     """
-    groups: dict[str, list[int]] = {}
-    for index, config in enumerate(configs):
-        groups.setdefault(json.dumps(config | {"seed": None}, default=str), []).append(index)
-    size = max(1, min(MOST_RUNS, len(configs) // at_once))
-    stacks = []
-    for group in groups.values():
+    size, stacks = max(1, min(MOST_RUNS, math.ceil(len(configs) / at_once))), []
+    for group in _grouped(range(len(configs)), lambda index: _shared(configs[index])):
+        group.sort(key=lambda index: configs[index].seed)  # equal seeds have equal batches, and perhaps equal numbers
         parts = math.ceil(len(group) / size)
-        stacks += [group[part::parts] for part in range(parts)]
+        stacks += [group[len(group) * part // parts : len(group) * (part + 1) // parts] for part in range(parts)]
     return stacks
 
 
-def simulate_together(runs: Sequence[tuple[Config, Path]], device: torch.device) -> None:
+def _shared(config: Config) -> str:
+    """Return what the runs of a stack must agree in."""
+    settings = {key: value for key, value in config.items() if key not in MAY_DIFFER}
+    settings["optimizer"] = config.optimizer | {"lr": None, "reference_lr": None}
+    return json.dumps([settings, _may_stack(config)], default=str)
+
+
+def _may_stack(config: Config) -> bool:
+    """Return whether nothing in the configuration makes the numbers depend on the clock."""
+    if not config.problem.batched or config.timing_only or config.failures["collective"] == "continue":
+        return False
+    if config.compression and not config.compression["_target_"].startswith("distsgd.algorithms.compression."):
+        return False  # the size of its messages may depend on the numbers
+    if config.compression and not make.compute(config).is_steady:
+        return False  # a clock that cannot extrapolate would compress everything again
+    return make.is_predictable(config | {"code": None})
+
+
+def _grouped(items: Iterable[T], key: Callable[[T], Hashable]) -> list[list[T]]:
+    groups: dict[Hashable, list[T]] = {}
+    for item in items:
+        groups.setdefault(key(item), []).append(item)
+    return [*groups.values()]
+
+
+def simulate(config: Config, folder: Path, device: torch.device) -> None:
+    """Run the configured algorithm on the virtual cluster, and write the results to `folder`."""
+    simulate_together([(config, folder)], device)
+
+
+def simulate_together(runs: Sequence[Run], device: torch.device) -> None:
     """Train the runs of a stack. Each run's summary.json appears when that run ends."""
-    for config, folder in runs:
+    config, _ = runs[0]
+    with ExitStack() as trackers:
+        for run in runs:
+            trackers.enter_context(tracked(*run))
         seed_generators(config.seed, "global generators", 0)
-        simulate(config, folder, device)
+        first = None if config.timing_only else Task(config, device)
+        if first is None or not _may_stack(config) or code_fingerprint.method_draws(config):
+            for run in runs:
+                _by_events(run, first, device)
+            return
+        most = max(1, STACK_BYTES // (config.workers * first.replicas.problem.nbytes)) if first.stacked_model else 1
+        resumed = [run for run in runs if checkpoints.newest(run[1])]
+        courses = _grouped((run for run in runs if run not in resumed), lambda run: (seed_of(run[0]), rate_of(run[0])))
+        for stack in (*([[run]] for run in resumed), *(courses[at : at + most] for at in range(0, len(courses), most))):
+            _train(stack, first, device)
+
+
+def _train(stack: list[list[Run]], first: Task, device: torch.device) -> None:
+    """Train lists of runs that have the same numbers. `first` has the data and the stacked model for all."""
+    model = first.stacked_model
+    rows = max(1, model.rows // first.config.gpus_per_worker) if model else 1
+    try:
+        with ExitStack() as threads:
+            tasks = [Task(config, device, like=first) for (config, _), *_ in stack]
+            for task in tasks:
+                threads.enter_context(closing(task.replicas))
+            train_stack([Course(*each, rows) for each in zip(stack, tasks, strict=True)], model)
+    except Exception as error:
+        setting = error.setting if isinstance(error, DifferentRunsError) else id
+        reason = f"{type(error).__name__}: {error}"
+    else:
+        return
+    left = [runs for runs in stack if RunFolder(runs[0][1]).summary() is None]
+    if len(stack) > 1:
+        for fewer in _grouped(left, lambda runs: setting(runs[0][0])):
+            _train(fewer, first, device)
+        return
+    print(f"distsgd: this run has the event engine, because it could not be stacked ({reason})")
+    for run in left[0] if left else ():
+        _by_events(run, first, device)
+
+
+def _by_events(run: Run, like: Task | None, device: torch.device) -> None:
+    config, folder = run
+    shutil.rmtree(folder / "checkpoints", ignore_errors=True)
+    seed_generators(config.seed, "global generators", 0)
+    simulate_events(config, folder, like and Task(config, device, like))

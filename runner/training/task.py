@@ -1,21 +1,41 @@
 """The data and the model of a simulated run, which both engines train."""
 
+from __future__ import annotations
+
+from contextlib import closing
+from functools import cached_property
+
 import torch
 
 from distsgd.core.resources import cores
-from distsgd.runner.configuration.factories import make_sampler, make_task
+from distsgd.runner.configuration.factories import make_model, make_sampler, make_task
 from distsgd.runner.data.dataset import Batches, Dataset
+from distsgd.runner.data.sampling import Sampler
+from distsgd.runner.losses import IGNORED
 from distsgd.runner.precision import dataset_on
+from distsgd.runner.problem import make_problem
+from distsgd.runner.quadratics import StackedSquares
 from distsgd.runner.runtimes.gradients import Replicas
 from distsgd.runner.schema import Config
+from distsgd.runner.stacked_model.model import StackedModel, stacked_model
 
 
 class Task:
-    def __init__(self, config: Config, device: torch.device) -> None:
-        self.config = config
-        dataset, problem = make_task(config, device)
-        self.dataset: Dataset = dataset_on(dataset, config, device, problem.dtype)
-        self.sampler = make_sampler(config, dataset)
+    """`like` is the task of a run in the same stack. It lends what does not depend on the seed."""
+
+    def __init__(self, config: Config, device: torch.device, like: Task | None = None) -> None:
+        self.config, self._like = config, like
+        self.dataset: Dataset
+        if like is None or config.is_analytic:
+            self._on_host, problem = make_task(config, device)
+            self.dataset = dataset_on(self._on_host, config, device, problem.dtype)
+        else:
+            self._on_host, self.dataset = like._on_host, like.dataset
+            problem = make_problem(config, make_model(config, self._on_host), device)
+        self._samplers: dict[int, Sampler] = {} if like is None else like._samplers
+        if config.seed not in self._samplers:
+            self._samplers[config.seed] = make_sampler(config, self._on_host)
+        self.sampler = self._samplers[config.seed]
         self.per_epoch = self.sampler.iterations_per_epoch
         threads = 1 if device.type == "cuda" else config.launcher.threads or cores()
         self.replicas = Replicas(problem, config.ranks, threads, config.threads_per_worker)
@@ -23,3 +43,17 @@ class Task:
     def make_batches(self) -> list[Batches]:
         """Return the training mini-batches of each rank."""
         return [self.dataset.batches(self.sampler, rank, self.config.seed) for rank in range(self.config.ranks)]
+
+    @cached_property
+    def stacked_model(self) -> StackedModel | StackedSquares | None:
+        """The passes of many workers at once, if the run wants them and its model and data allow them."""
+        if self._like is not None:
+            return self._like.stacked_model
+        if not self.config.problem.batched:
+            return None
+        if self.config.is_analytic:
+            return StackedSquares(self.replicas.problem.dimension)
+        if len(self.dataset.shape) == 1 or (self.dataset.train_labels == IGNORED).any():
+            return None
+        with closing(self.dataset.batches(self.sampler, 0, self.config.seed)) as batches:
+            return stacked_model(self.replicas.problem, batches(0))

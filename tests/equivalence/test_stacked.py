@@ -1,4 +1,4 @@
-"""The stacked engine writes the same records as the event engine, which other tests tie to real processes."""
+"""The stacked engine writes the same records as the event engine, and ends with the models of real processes."""
 
 import json
 from dataclasses import dataclass
@@ -6,34 +6,34 @@ from dataclasses import dataclass
 import pytest
 import torch
 from harness import configure
-from hypothesis import given, settings
-from hypothesis import strategies as st
-from torch import nn
 
-from distsgd.algorithms.allreduce import AllReduce
-from distsgd.core.survival import methods_in
-from distsgd.runner import stacked_layers
-from distsgd.runner.configuration.factories import make_algorithm
-from distsgd.runner.problem import Problem
+from distsgd import State, Stepwise
+from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.files import read_rows
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.runtimes.stacked import steps
-from distsgd.runner.training.simulated_run import simulate
-from distsgd.runner.training.stacked_training import STACKED, can_stack
+from distsgd.runner.runtimes.stacked.worker import StackedWorker
+from distsgd.runner.stacked_model import model
+from distsgd.runner.training import stacks
+from distsgd.runner.training.stacked import records, stack, training
 
+CPU = torch.device("cpu")
 BASE = (
     "launcher=simulated nodes=4 gpus_per_node=1 steps=19 evaluation.every_steps=6 batch_size=40 problem.dtype=float64"
 )
 SMALL = f"{BASE} model.hidden=[8]"
 METHODS = [
     *("allreduce", "local_sgd", "sasgd", "dpsgd", "sgp", "d2", "gradient_tracking", "qg_dsgdm", "gossip_pga"),
-    *("slowmo", "bmuf", "qsr", "diloco", "eager_diloco", "easgd_sync", "slowmo_sgp"),
+    *("slowmo", "bmuf", "diloco", "eager_diloco", "easgd_sync", "slowmo_sgp", "muloco", "noloco", "sparta"),
+    *("streaming_diloco", "step_ahead", "error_reset", "sparseloco"),
+    "qsr algorithm.period=2 algorithm.growth=0.15 schedule=cosine",
+    "relaysgd topology=chain",
+    "relaysgd topology=tree nodes=7 batch_size=20",
+    "noloco nodes=3",
     "hier_avg algorithm.S=2",
     "hier_avg nodes=2 gpus_per_node=2",
-    "sasgd algorithm.T_local=2 algorithm.S=2",
+    "sasgd algorithm.T_local=2 algorithm.S=2 algorithm.local_rate=0.1",
     "post_local_sgd algorithm.epoch=1",
     "error_reset compression=none",
-    "sparseloco compression=none",
     "dpsgd algorithm.order=adapt_then_combine algorithm.in_turns=true",
     "dpsgd algorithm.period=3 topology=chain",
     "sgp topology=star",
@@ -41,35 +41,59 @@ METHODS = [
     "sgp algorithm.rounds=2 nodes=2 gpus_per_node=2",
     "diloco algorithm.outer_beta2=0.9",
 ]
+COMPRESSED = [
+    *(f"allreduce compression={each}" for each in ("int8", "power_sgd", "random_k", "top_k")),
+    *(f"{each} compression=int4" for each in ("diloco", "streaming_diloco", "eager_diloco")),
+    "step_ahead compression=int8 compression.feedback=false",
+    "local_sgd compression=sign cost=resnet50_v100 cost.compress_on=gpu nodes=2 gpus_per_node=2",
+]
 OTHERS = [
     "algorithm=dpsgd optimizer=adamw optimizer.clip_norm=0.1 sampling=dirichlet",
     "algorithm=qg_dsgdm optimizer.clip_norm=0.1 problem.label_smoothing=0.1 evaluation.model=workers",
-    "algorithm=local_sgd evaluation.validation=0.1 evaluation.own=end record_every=1",
+    "algorithm=local_sgd evaluation.validation=0.1 evaluation.own=end record_every=1 sampling=by_label",
+    "algorithm=local_sgd optimizer=plain_sgd optimizer.weight_decay=0 evaluation.train_samples=50",
+    "algorithm=d2 topology=ring optimizer=plain_sgd optimizer.weight_decay=0 warmup_iterations=3",
+    "algorithm=sgp optimizer=adamw_matrices sampling=shard_with_replacement",
+    "algorithm=sgp problem.accumulate=2 nodes=2 gpus_per_node=2",
     "algorithm=sgp cluster.compute.distribution=lognormal",
-    "algorithm=dpsgd topology=ring steps=450 evaluation.every_steps=410",  # long enough to extrapolate the clock
-    "algorithm=sgp algorithm.overlap=1 algorithm.merge=exact steps=300 evaluation.every_steps=70 cost=resnet50_v100",
     "algorithm=local_sgd algorithm.period=3 steps=200 evaluation.every_steps=30 evaluation.stop_at=0.6",
     "algorithm=allreduce steps=100 optimizer.lr=1e5 evaluation.stop_diverged=true problem.dtype=float32",
 ]
+LONG = [  # their clocks are extrapolated
+    "algorithm=dpsgd topology=ring cluster.compute.slow={1:1.5}",
+    "algorithm=sgp algorithm.overlap=1 algorithm.merge=exact cost=resnet50_v100",
+    "algorithm=post_local_sgd algorithm.epoch=7 algorithm.then.period=5",
+    "algorithm=eager_diloco algorithm.period=12 cost=resnet50_v100",
+    "algorithm=local_sgd algorithm.period=50",
+    "algorithm=allreduce compression=random_k",
+]
 
 
-def records(folder, line, is_batched):
-    RunFolder(folder).log_folder.mkdir(parents=True)
-    simulate(configure(*line.split(), f"problem.batched={is_batched}"), folder, torch.device("cpu"))
-    rows = sorted(
-        read_rows(RunFolder(folder).rows_file(0)), key=lambda row: (row["worker"], row["step"], row["time_s"])
-    )
-    summary = json.loads(RunFolder(folder).summary_file.read_text())
-    return summary, [*read_rows(RunFolder(folder).evaluations_file)], rows
+def make(folder, lines, is_batched="auto"):
+    runs = [
+        (configure(*line.split(), f"problem.batched={is_batched}"), folder / str(at)) for at, line in enumerate(lines)
+    ]
+    for _, path in runs:
+        RunFolder(path).log_folder.mkdir(parents=True, exist_ok=True)
+    stacks.simulate_together(runs, CPU)
+    return [read(RunFolder(path)) for _, path in runs]
+
+
+def read(run):
+    rows = sorted(read_rows(run.rows_file(0)), key=lambda row: (row["worker"], row["step"], row["time_s"]))
+    return json.loads(run.summary_file.read_text()), [*read_rows(run.evaluations_file)], rows
 
 
 def close_to(row):
-    return {key: pytest.approx(each, rel=1e-9, abs=1e-12) if type(each) is float else each for key, each in row.items()}
+    def close(key, value):  # rows have rounded times
+        return pytest.approx(value, rel=1e-9, abs=1.1e-6 if key.endswith("_s") and "step" in row else 1e-12)
+
+    return {key: close(key, each) if type(each) is float else each for key, each in row.items()}
 
 
-def assert_same_records(folder, line):
-    (summary, *ours), (expected, *theirs) = (records(folder / str(each), line, each) for each in (True, False))
-    assert (summary.pop("engine"), "engine" in expected) == ("stacked", False)
+def assert_same_records(folder, line, engine="stacked"):
+    [(summary, *ours)], [(expected, *theirs)] = (make(folder / each, [line], each) for each in ("auto", "false"))
+    assert (summary.pop("engine"), expected.pop("engine")) == (engine, "events")
     for each in (summary, expected):
         del each["identity"], each["settings"]
     if expected["diverged_at"] is not None:
@@ -80,90 +104,180 @@ def assert_same_records(folder, line):
         ours[1], theirs[1] = ([row for row in rows if row["step"] < stop] for rows in (ours[1], theirs[1]))
     for rows, expected_rows in zip(ours, theirs, strict=True):
         assert rows == [close_to(row) for row in expected_rows]
+        assert [*rows[0]] == [*expected_rows[0]]
 
 
-@pytest.mark.parametrize("method", METHODS)
+@pytest.mark.parametrize("method", METHODS + COMPRESSED)
 def test_a_method_gives_the_same_records(method, tmp_path):
     assert_same_records(tmp_path, f"{SMALL} algorithm={method}")
 
 
-def test_each_stacked_method_is_compared():
-    methods = (make_algorithm(configure(*f"{SMALL} algorithm={method}".split())) for method in METHODS)
-    assert {f"{type(each).__module__}.{type(each).__name__}" for one in methods for each in methods_in(one)} == STACKED
-
-
 @pytest.mark.parametrize("line", OTHERS)
 def test_other_settings_give_the_same_records(line, tmp_path, monkeypatch):
-    monkeypatch.setattr(steps, "CHUNK_BYTES", 10_000)  # two workers
+    monkeypatch.setattr(model, "CPU_BYTES", 100_000)  # a few workers in a chunk
     assert_same_records(tmp_path, f"{SMALL} {line}")
 
 
-@pytest.mark.parametrize("problem", ["quadratic", "quadratic problem.noise=0.1", "consensus"])
+@pytest.mark.parametrize("line", LONG)
+def test_an_extrapolated_clock_gives_the_same_times(line, tmp_path):
+    assert_same_records(tmp_path, f"{SMALL} steps=263 evaluation.every_steps=110 optimizer.lr=0.003 {line}")
+
+
+@pytest.mark.parametrize("problem", ["quadratic", "quadratic problem.noise=0.1 gpus_per_node=2", "consensus"])
 def test_a_known_optimum_gives_the_same_records(problem, tmp_path):
     assert_same_records(tmp_path, f"launcher=simulated nodes=6 steps=12 algorithm=d2 topology=ring problem={problem}")
 
 
-def test_the_threads_do_not_change_the_bits(tmp_path, monkeypatch):
-    monkeypatch.setattr(steps, "CHUNK_BYTES", 10_000)
-    one, two = (records(tmp_path / str(n), f"{SMALL} algorithm=sgp launcher.threads={n}", True) for n in (1, 2))
-    assert one == two
-
-
-@dataclass
-class Normalised(AllReduce):
-    async def step(self, worker, s):
-        g = await worker.gradient(s.x)
-        s.x = worker.descend(s.x, g / g.norm())
+SYNTHETIC = "dataset=synthetic dataset.shape=[3,8,8] dataset.train_samples=64 dataset.test_samples=16"
+IMAGES = f"{BASE} {SYNTHETIC} steps=5 evaluation.every_steps=3 batch_size=4"
 
 
 @pytest.mark.parametrize(
     "line",
     [
-        f"algorithm={__name__}:Normalised",
-        "algorithm=adpsgd",
-        "algorithm=sgp algorithm.overlap=1",
-        "algorithm=diloco algorithm.dropped=0.5",
-        "algorithm=local_sgd compression=int8",
-        "algorithm=sgp cluster.inter.loss=0.1",
-        "optimizer=adamw_matrices",
+        "algorithm=sgp model=resnet20",
+        "algorithm=local_sgd model=resnet20 nodes=2 gpus_per_node=2 evaluation.batch_norm=own",
+        "algorithm=dpsgd model=resnet20 model.norm=evo nodes=2",
+        "algorithm=allreduce model=cifar_cnn dataset.shape=[3,32,32] nodes=2 steps=2",
     ],
 )
-def test_what_needs_separate_workers_keeps_the_events(line):
-    assert not can_stack(configure(*f"{SMALL} problem.batched=true {line}".split()))
+def test_normalisation_and_dropout_give_the_same_records(line, tmp_path):
+    assert_same_records(tmp_path, f"{IMAGES} {line}")
 
 
-IMAGE_LAYERS = [
-    lambda: nn.Conv2d(4, 4, 3, padding=1),
-    lambda: nn.Conv2d(4, 4, 2, stride=2, padding=1, groups=2, bias=False),
-    lambda: nn.GroupNorm(2, 4),
-    lambda: nn.Sequential(nn.Tanh(), nn.AvgPool2d(2, 1, 1)),
-    lambda: nn.MaxPool2d(2, 1, 1),
-    nn.GELU,
+@dataclass
+class Normalised(Stepwise):
+    """It treats a vector as a whole, and awaits its gossip one step later."""
+
+    topology = "doubly_stochastic"
+
+    def begin(self, worker, x):
+        s = State(x)
+        s.late = None
+        return s
+
+    async def step(self, worker, s):
+        g = await worker.gradient(s.x)
+        length = await worker.all_reduce(g.norm(), worker.everyone)
+        s.x = worker.descend(s.x, (g - g.mean()).clamp(max=g.topk(9).values[-1]) / (g.norm() + length))
+        if s.late is not None:
+            s.x[:50] = (s.x[:50] + await s.late) / 2
+        s.late = worker.mix(s.x[:50].clone(), worker.graph.at(s.k))
+        s.k += 1
+
+
+@dataclass
+class Peeking(Stepwise):
+    """From its tenth step on, it does something that tells the workers apart."""
+
+    at: str = "rank"
+
+    async def step(self, worker, s):
+        g = await worker.gradient(s.x)
+        factors = {
+            "rank": lambda: worker.rank + 1,
+            "norm": lambda: 2 if g.norm() > 0.5 else 1,
+            "loss": lambda: worker.last_loss,
+            "noise": lambda: 1 + torch.rand(()),
+            "group": lambda: worker.adjacent(2).ranks[0] + 1,
+        }
+        s.x = worker.descend(s.x, g * factors[self.at]() if s.k >= 9 else g)
+        s.k += 1
+
+
+def test_a_users_method_is_stacked_too(tmp_path):
+    assert_same_records(tmp_path, f"{SMALL} algorithm={__name__}:Normalised topology=ring steps=60")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        *(f"algorithm={__name__}:Peeking algorithm.at={at}" for at in ("rank", "norm", "loss", "noise", "group")),
+        "algorithm=adpsgd",
+        "algorithm=lsgd",
+        "algorithm=sgp algorithm.overlap=1",
+        "algorithm=diloco algorithm.dropped=0.5",
+        "algorithm=sgp cluster.inter.loss=0.1",
+        "algorithm=relaysgd topology=star nodes=10 batch_size=4",
+    ],
+)
+def test_what_needs_separate_workers_gets_the_event_engine(line, tmp_path):
+    assert_same_records(tmp_path, f"{SMALL} {line}", engine="events")
+
+
+SWEEPS = [
+    f"{SMALL} algorithm=dpsgd topology=ring problem.dtype=float32 sampling=dirichlet",
+    f"{SMALL} algorithm=local_sgd optimizer=plain_sgd optimizer.weight_decay=0 problem.dtype=float32",
+    f"{SMALL} algorithm=slowmo algorithm.period=3",  # it reads the rate
+    f"{SMALL} algorithm=noloco algorithm.period=3",  # it reads the seed
+    f"{SMALL} algorithm=diloco algorithm.period=4 compression=int4",
+    f"{SMALL} algorithm={__name__}:Normalised topology=ring",
+    "launcher=simulated nodes=6 steps=40 evaluation.every_steps=1 algorithm=relaysgd topology=chain problem=quadratic "
+    "evaluation.stop_at=1",
 ]
 
 
-@settings(max_examples=25)
-@given(st.lists(st.sampled_from(IMAGE_LAYERS), max_size=4), st.integers(1, 3), st.booleans())
-def test_stacked_layers_give_each_workers_gradient(makers, workers, has_bias):
-    torch.manual_seed(0)
-    body = nn.Sequential(*(make() for make in makers), nn.Flatten())
-    width = body(torch.zeros(1, 4, 5, 5)).shape[1]
-    model = nn.Sequential(body, nn.Linear(width, 6, bias=has_bias), nn.ReLU(inplace=True), nn.Linear(6, 3))
-    assert stacked_layers.layers_of(model)
-    problem = Problem(model, dtype=torch.float64)
-    xs = problem.x0 + 0.1 * torch.randn(workers, problem.dimension, dtype=torch.float64)
-    images, labels = torch.randn(workers, 2, 4, 5, 5, dtype=torch.float64), torch.randint(3, (workers, 2))
-    losses = problem.gradients(xs, images, labels, gradients := torch.full_like(xs, torch.nan))
-    for x, *batch, loss, gradient in zip(xs, images, labels, losses, gradients, strict=True):
-        torch.testing.assert_close((loss, gradient), problem.gradient(x, tuple(batch)))
+@pytest.mark.parametrize("line", SWEEPS)
+def test_a_run_has_the_same_bits_in_any_stack(line, tmp_path):
+    """The highest rate diverges, and leaves the stack."""
+    runs = [f"seed={seed} optimizer.lr={lr}" for seed in (0, 1) for lr in (0.1, 0.5, 9e5)]
+    runs += ["optimizer.lr=0.1 cluster=islands_1g", "optimizer.lr=0.1 cluster.inter.latency_s=0.1"]
+    lines = [f"{line} evaluation.stop_diverged=true evaluation.patience=1 {run}" for run in runs]
+    together = make(tmp_path / "together", lines)
+    assert {summary["engine"] for summary, _, _ in together} == {"stacked"}
+    assert any("stopped_at" in summary for summary, _, _ in together)
+    assert together == [make(tmp_path / str(at), [each])[0] for at, each in enumerate(lines)]
 
 
-def test_a_model_that_only_looks_like_plain_layers_is_not_taken_for_them():
-    def plain():
-        return nn.Sequential(nn.Flatten(), nn.Linear(4, 4), nn.Linear(4, 4))
+def test_runs_that_differ_in_their_cluster_are_trained_once(tmp_path, monkeypatch):
+    begin, sizes = training.Training._begin, []
+    monkeypatch.setattr(training.Training, "_begin", lambda *given: sizes.append(len(given[1])) or begin(*given))
+    lines = [f"{SMALL} seed={seed} cluster={name}" for seed in (0, 1, 2) for name in ("10gbe", "islands_1g")]
+    configs = [configure(*line.split(), results_dir=tmp_path) for line in lines]
+    assert stacks.stacks_of([*configs, configure(*SMALL.split(), "algorithm=sgp", results_dir=tmp_path)], 1) == [
+        [*range(6)],
+        [6],
+    ]
+    fast, slow, *_ = (summary for summary, _, _ in make(tmp_path, lines))
+    assert sizes == [3]
+    assert (fast["loss_mean_model"], fast["training_time_s"] < slow["training_time_s"]) == (
+        slow["loss_mean_model"],
+        True,
+    )
 
-    tied, frozen, hooked, own = plain(), plain(), plain(), type("Own", (nn.Sequential,), {})(*plain())
-    tied[2].weight = tied[1].weight
-    frozen[1].requires_grad_(False)
-    hooked[1].register_forward_hook(lambda *_: None)
-    assert not any(map(stacked_layers.layers_of, (tied, frozen, hooked, own)))
+
+def test_the_threads_do_not_change_the_bits(tmp_path, monkeypatch):
+    monkeypatch.setattr(model, "CPU_BYTES", 100_000)
+    one, two = (make(tmp_path / str(n), [f"{SMALL} algorithm=sgp launcher.threads={n}"]) for n in (1, 2))
+    assert one == two
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        f"{SMALL} algorithm=sgp algorithm.overlap=2 algorithm.merge=exact optimizer=adamw steps=40",
+        f"{SMALL} algorithm=eager_diloco algorithm.period=3 compression=int8 compression.feedback=false steps=40",
+        f"{SMALL} algorithm=diloco algorithm.period=3 compression=top_k steps=40",
+        f"{SMALL} algorithm={__name__}:Normalised topology=ring steps=40 evaluation.patience=5",
+        f"{IMAGES} algorithm=noloco algorithm.period=3 model=resnet20 nodes=2 steps=18 evaluation.every_steps=9",
+    ],
+)
+def test_a_stack_that_was_killed_resumes_with_the_same_bits(line, tmp_path, monkeypatch):
+    lines, add = [f"{line} seed={seed}" for seed in (0, 1)], records.Record.add
+
+    def killing(record, outcome):
+        if record.timeline.step == 14:
+            raise KeyboardInterrupt
+        add(record, outcome)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(records.Record, "add", killing)
+        patch.setattr(stack.Timer, "is_due", True)
+        with pytest.raises(KeyboardInterrupt):
+            make(tmp_path / "killed", lines)
+    assert checkpoints.newest(tmp_path / "killed/0")["step"] >= 13
+    with monkeypatch.context() as patch:
+        patch.setattr(StackedWorker, "initial", None)  # so it cannot begin again
+        resumed = make(tmp_path / "killed", lines)
+    assert resumed == make(tmp_path / "whole", lines)
+    assert not checkpoints.newest(tmp_path / "killed/0")

@@ -1,111 +1,106 @@
-"""The gradients and the local steps of all workers, in chunks of rows that fit into the processor's cache."""
+"""The gradients and the optimizers' steps of a whole stack. Iterates and gradients are matrices (rows, d)."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 import torch
 from torch import Tensor
 
-from distsgd.runner.data.dataset import Batch, Batches, side_by_side
+from distsgd.core.torch_shortcuts import version
 from distsgd.runner.optimizer import LocalOptimizer, clipping_factor
-from distsgd.runner.runtimes.gradients import Replicas
-from distsgd.runner.schedules import Span
-from distsgd.runner.schema import Config
+from distsgd.runner.runtimes.stacked.chunks import Chunk, Model, chunks_of
+from distsgd.runner.runtimes.stacked.learner import Learner
+from distsgd.runner.runtimes.stacked.rows import NotStackableError
 
-CHUNK_BYTES = 2**22  # of parameters on a CPU
-MOST_INPUTS = 2**18  # the values in the batches of a chunk on a CPU. They decide the size of the activations
-ON_GPU = 256  # times as much
-ENTRY_BY_ENTRY = ("torch.optim.SGD", "torch.optim.Adam", "torch.optim.AdamW", "torch.optim.Adagrad")
-"""These optimizers may take the rows of a chunk for one long vector."""
+Rule = Callable[[LocalOptimizer, Tensor, Tensor], Tensor]  # (optimizer, x, g) -> the new x
 
 
 @dataclass
 class Deferred:
-    """A gradient at x that is computed in the step that uses it, while each chunk is in the cache."""
+    """A gradient that the step computes which uses it. It is never stored whole."""
 
     x: Tensor
     draw: int
+    version: int
+    value: Tensor | None = None
+    is_used: bool = False
 
-
-@dataclass
-class Chunk:
-    rows: slice
-    batches: Callable[[int], Batch]  # of all its processes
-    optimizer: LocalOptimizer
+    def use(self) -> None:
+        if self.is_used or version(self.x) != self.version:
+            raise NotStackableError("the method declares steps_in_place, but reuses a gradient or changes its x first")
+        self.is_used = True
 
 
 class Steps:
-    """The optimizer of a stacked worker, which also computes its gradients. Iterates and gradients are (n, d)."""
+    """If the method steps `in_place`, it never reads an old x."""
 
-    def __init__(self, config: Config, replicas: Replicas, batches: Sequence[Batches], span: Span, values: int) -> None:
-        """`values` is the size of one sample. The chunks do not depend on the threads, so the bits do not either."""
-        self.replicas, x0, lanes = replicas, replicas.problem.x0, config.gpus_per_worker
-        fitting = min(CHUNK_BYTES // x0.nbytes, MOST_INPUTS // (values * config.batch_size * lanes))
-        count = -(-config.workers // (max(1, fitting) * (1 if x0.is_cpu else ON_GPU)))
-        settings = dict(config.optimizer)
-        self.clip_norm = settings.pop("clip_norm", None)
-        self.chunks = []
-        for number in range(count):
-            first, end = (each * config.workers // count for each in (number, number + 1))
-            optimizer = LocalOptimizer(settings, config.schedule, x0.new_empty((end - first) * len(x0)), span)
-            optimizer.overwrites_x = True
-            self.chunks.append(Chunk(slice(first, end), side_by_side(batches[first * lanes : end * lanes]), optimizer))
-        self.overwrites_x = False  # set for a method that never reads the old x
-        self.losses = x0.new_zeros(config.workers)  # of the last gradients
+    def __init__(self, learners: Sequence[Learner], model: Model | None, in_place: bool) -> None:
+        self.first, self.in_place = learners[0], in_place
+        self.chunks = chunks_of(learners, model)
+        self.losses = self.first.replicas.problem.x0.new_zeros(0)  # of the last gradients
 
-    @property
-    def lr(self) -> float:
-        return self.chunks[0].optimizer.lr
+    def gradient(self, g: Tensor | Deferred) -> Tensor:
+        """Return a gradient as a matrix."""
+        if isinstance(g, Tensor):
+            return g.contiguous()
+        if g.value is None:
+            g.use()
+            x = g.x.contiguous()
+            g.value = out = torch.empty_like(x)
+            self._with_losses(lambda chunk: chunk.gradients(x[chunk.rows], g.draw, out[chunk.rows]))
+        return g.value
 
-    @property
-    def has_stepped(self) -> bool:
-        return self.chunks[0].optimizer.has_stepped
+    def descend(self, x: Tensor, g: Tensor | Deferred, prepared: bool) -> Tensor:
+        if not self.first.is_plain:
+            return self.moved(x, g, lambda optimizer, x, g: optimizer.descend(x, g, prepared), clips=not prepared)
 
-    def go_to(self, step: int) -> None:
-        for chunk in self.chunks:
-            chunk.optimizer.go_to(step)
+        def step(chunk: Chunk, rows: Tensor, g: Tensor | Deferred) -> Tensor | None:
+            if isinstance(g, Deferred):
+                return chunk.gradients(g.x[chunk.rows], g.draw, rows, chunk.minus_rates(rows))
+            rows.addcmul_(g[chunk.rows], chunk.minus_rates(rows)[:, None])
+            return None
 
-    def forget(self) -> None:
-        for chunk in self.chunks:
-            chunk.optimizer.forget()
+        return self._by_chunks(x, g, step)
 
-    def gradients(self, x: Tensor, draw: int) -> Tensor:
-        g = torch.empty_like(_ready(x))
-        self.replicas.map(lambda chunk: self._gradients(chunk, x, draw, g[chunk.rows]), self.chunks)
-        return g
+    def moved(self, x: Tensor, g: Tensor | Deferred, rule: Rule, clips: bool = True) -> Tensor:
+        """Return x after each optimizer has applied the rule to its part."""
 
-    def prepared(self, x: Tensor, g: Tensor, plain: bool = False) -> Tensor:
-        return self.chunks[0].optimizer.prepared(x, self._clipped(g), plain)
+        def step(chunk: Chunk, rows: Tensor, g: Tensor | Deferred) -> Tensor | None:
+            own = torch.empty_like(rows) if isinstance(g, Deferred) else g[chunk.rows]
+            losses = chunk.gradients(g.x[chunk.rows], g.draw, own) if isinstance(g, Deferred) else None
+            for optimizer, part, gradient in chunk.parts(rows, self._clipped(own) if clips else own):
+                new = rule(optimizer, part, gradient)
+                if not optimizer.overwrites_x:
+                    part.copy_(new)
+            return losses
 
-    def descend(self, x: Tensor, g: Tensor | Deferred, prepared: bool = False) -> Tensor:
-        new = _ready(x) if self.overwrites_x else torch.empty_like(_ready(x))
-        _ready(g.x if isinstance(g, Deferred) else g)
+        return self._by_chunks(x, g, step)
 
-        def step(chunk: Chunk) -> None:
-            rows = new[chunk.rows] if new is x else new[chunk.rows].copy_(x[chunk.rows])
-            own = (
-                self._gradients(chunk, g.x, g.draw, torch.empty_like(rows))
-                if isinstance(g, Deferred)
-                else g[chunk.rows]
-            )
-            chunk.optimizer.descend(rows.view(-1), (own if prepared else self._clipped(own)).view(-1), prepared)
+    def prepared(self, x: Tensor, g: Tensor | Deferred, plain: bool) -> Tensor:
+        x, g = x.contiguous(), self._clipped(self.gradient(g))
+        if self.first.joins_rows:
+            return self.first.optimizers[0].prepared(x, g, plain)
+        parts = (part for chunk in self.chunks for part in chunk.parts(x[chunk.rows], g[chunk.rows]))
+        return torch.stack([optimizer.prepared(own_x, own_g, plain) for optimizer, own_x, own_g in parts])
 
-        self.replicas.map(step, self.chunks)
+    def _by_chunks(self, x: Tensor, g: Tensor | Deferred, step: Callable[..., Tensor | None]) -> Tensor:
+        if isinstance(g, Deferred) and g.value is None and g.x.is_contiguous():
+            g.use()
+        else:
+            g = self.gradient(g)
+        new = x if self.in_place and x.is_contiguous() else x.new_empty(x.shape)
+
+        def on(chunk: Chunk) -> Tensor | None:
+            return step(chunk, new[chunk.rows] if new is x else new[chunk.rows].copy_(x[chunk.rows]), g)
+
+        self._with_losses(on)
         return new
 
-    def _gradients(self, chunk: Chunk, x: Tensor, draw: int, out: Tensor) -> Tensor:
-        """The processes of a worker average their gradients, which is the gradient of their batches together."""
-        inputs, labels = chunk.batches(draw)
-        if len(inputs) > len(out):
-            inputs, labels = (each.reshape(len(out), -1, *each.shape[2:]) for each in (inputs, labels))
-        self.losses[chunk.rows] = self.replicas.mine().gradients(x[chunk.rows], inputs, labels, out)
-        return out
+    def _with_losses(self, function: Callable[[Chunk], Tensor | None]) -> None:
+        losses: list[Any] = self.first.replicas.map(function, self.chunks)
+        if losses[0] is not None:
+            self.losses = torch.cat(losses) if losses[1:] else losses[0]
 
     def _clipped(self, g: Tensor) -> Tensor:
-        return g if self.clip_norm is None else g * clipping_factor(g, self.clip_norm)
-
-
-def _ready(x: Tensor) -> Tensor:
-    """End a copy-on-write, because several threads would otherwise each make their own copy."""
-    x.data_ptr()
-    return x
+        return g if self.first.clip_norm is None else g * clipping_factor(g, self.first.clip_norm)

@@ -1,71 +1,348 @@
-"""The `Worker` that stands for all workers. It has no clock, so every result is there at once."""
+"""The `Worker` that stands for all workers of several runs. It has no clock, and writes a script for one instead."""
 
-from collections.abc import Mapping, Sequence
-from typing import Any
+import random
+from collections import Counter
+from collections.abc import Callable, Generator, Sequence
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Any, NoReturn, TypeVar
 
 import torch
 from torch import Tensor
 
 from distsgd.algorithms.topology import Graph, Mixing
-from distsgd.algorithms.worker import Group, Handle, Payload
+from distsgd.algorithms.worker import Group, LateStep, Payload
 from distsgd.core.handles import Ready
-from distsgd.core.member import Member
-from distsgd.runner.runtimes.stacked.mixing import Mix, Products
+from distsgd.core.layers import placed
+from distsgd.core.member import GRADIENTS
+from distsgd.core.seeds import stream_seed
+from distsgd.core.torch_shortcuts import version
+from distsgd.core.vectors import refuse_changed
+from distsgd.runner.runtimes.stacked.chunks import Model
+from distsgd.runner.runtimes.stacked.learner import Learner
+from distsgd.runner.runtimes.stacked.mixing import Gossip
+from distsgd.runner.runtimes.stacked.rows import NotStackableError, matrices, on_matrices, vectors
+from distsgd.runner.runtimes.stacked.script import Script, layout_of
 from distsgd.runner.runtimes.stacked.steps import Deferred, Steps
+from distsgd.runner.schema import Config
+
+S = TypeVar("S")
 
 
-class _NoClock:
-    def now(self) -> float:
-        raise NotImplementedError("a stacked method cannot read the time")
+def rate_of(config: Config) -> object:
+    return config.optimizer["lr"], config.optimizer.get("reference_lr")
 
 
-class StackedWorker(Member):
-    """It has the rank 0, and that worker's groups. A mean over such a group is taken in all groups of its size."""
+def seed_of(config: Config) -> object:
+    return config.seed
 
-    optimizer: Steps
-    needs_since = False
 
-    def __init__(
-        self, starts: Tensor, per_node: int, per_epoch: int, draws: int, seed: int, graph: Graph | None, steps: Steps
-    ) -> None:
-        everyone = Group(tuple(range(len(starts))))
-        super().__init__(0, everyone, per_node, 0, per_epoch, draws, seed, graph, steps, None, _NoClock())
-        self._starts = starts
-        self._products: dict[int, Products] = {}
+class DifferentRunsError(NotStackableError):
+    """The method reads a setting in which the runs differ. Those with the same `setting(config)` can be stacked."""
 
+    def __init__(self, setting: Callable[[Config], object]) -> None:
+        self.setting = setting
+
+
+@dataclass(eq=False)
+class Started:
+    """A handle. Awaiting it asks the driver for `StackedWorker.finish`. It is plain data, to fit in a checkpoint."""
+
+    number: int | None  # in the script; None once it was awaited
+    kind: str
+    terms: tuple[Any, ...]
+
+    def __await__(self) -> Generator[Any, Any, Any]:
+        return (yield self)
+
+    async def onto(self, y: Tensor) -> Any:
+        self.kind, self.terms = "onto", (*self.terms, y)
+        return await self
+
+    @property
+    def arrived(self) -> NoReturn:
+        raise NotStackableError("the method asks whether a message has arrived")
+
+
+@dataclass(frozen=True)
+class Adjacent:
+    """Each worker's group of adjacent ranks. It has no `ranks`, because they differ between the workers."""
+
+    size: int
+
+
+@dataclass
+class Plan:
+    """What all runs of a stack share."""
+
+    per_node: int
+    per_epoch: int
+    draws: int
+    graph: Graph | None
+    model: Model | None
+    in_place: bool
+
+
+class StackedWorker:
+    """Row r n + i of its matrices is worker i of run r. Whatever it lacks, such as `rank`, needs the event engine."""
+
+    reuses_memory = False
+    absent = servers = ()
+    quota = None
+
+    def __init__(self, learners: Sequence[Learner], plan: Plan, script: Script) -> None:
+        self.learners, self.plan, self.script = learners, plan, script
+        self.size = learners[0].config.workers
+        self.rows, self.everyone = self.size * len(learners), Group(tuple(range(self.size)))
+        self.steps = Steps(learners, plan.model, plan.in_place)
+        self.layers = placed(learners[0].replicas.problem.layers)
+        self.needs_since = learners[0].compressor is not None
+        self.progress, self.rate_taken = 0, 0.0
+        self.staleness = Counter[int]()  # of one worker
+        self.state: Any = None
+        self.resumes = False
+        self._deferred: Deferred | None = None
+        self._read_later: dict[int, list[tuple[Tensor, int]]] = {}  # by handle: the matrices that must not change
+        self._differ = {each for each in (rate_of, seed_of) if len({each(one.config) for one in learners}) > 1}
+        like = learners[0].replicas.problem.x0.new_empty(self.rows)
+        self._gossip = lru_cache(1000)(lambda number: Gossip(script.mixings[number], like))
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise NotStackableError(f"the method uses worker.{name}")
+
+    def _common(self, setting: Callable[[Config], object]) -> Learner:
+        if setting in self._differ:
+            raise DifferentRunsError(setting)
+        return self.learners[0]
+
+    @property
+    def graph(self) -> Graph:
+        assert self.plan.graph is not None, "an algorithm that uses a graph must declare that in `topology`"
+        return self.plan.graph
+
+    @property
+    def node(self) -> Adjacent:
+        return Adjacent(self.plan.per_node)
+
+    def adjacent(self, size: int) -> Adjacent:
+        return Adjacent(size)
+
+    @property
+    def epoch(self) -> float:
+        return self.progress / self.plan.per_epoch
+
+    @property
+    def lr(self) -> float:
+        return self._common(rate_of).lr
+
+    @property
+    def last_lr(self) -> float:
+        self._common(rate_of)
+        return self.rate_taken
+
+    def random(self, purpose: str, *keys: int) -> random.Random:
+        return random.Random(stream_seed(self._common(seed_of).config.seed, purpose, *keys))
+
+    @on_matrices
     def initial(self) -> Tensor:
-        return self._starts.clone(memory_format=torch.contiguous_format)
+        return torch.stack(
+            [each.replicas.problem.start_of(rank) for each in self.learners for rank in range(self.size)]
+        )
+
+    def restore(self, state: S) -> S:
+        self.state, self.resumes = self.state if self.resumes else state, False
+        return self.state  # type: ignore[no-any-return]
 
     def has_work(self) -> Ready[bool]:
-        return Ready(self.step < self.draws)
+        return Ready(self.progress < self.plan.draws)
 
-    def gradient_at(self, x: Tensor, mean_over: Group | None) -> Ready[Any]:
-        _, draw = self.next_batch()
-        if mean_over is None and self.optimizer.overwrites_x:  # such a method only passes its gradient to `descend`
-            return Ready(Deferred(x, draw))
-        g = self.optimizer.gradients(x, draw)
-        return Ready(g) if mean_over is None else self.mean_of(g, mean_over)
+    def kept(self, x: Tensor, over: Tensor | None = None) -> Tensor:
+        return x.clone()
 
-    def mean_of(self, x: Tensor, group: Group) -> Ready[Tensor]:
-        groups = x.view(-1, len(group.ranks), x.shape[1])
-        return Ready(groups.mean(1, keepdim=True).expand_as(groups).contiguous().view_as(x))
+    stored = kept
 
-    def mix(self, x: Tensor | tuple[Tensor, ...], W: Mixing, in_turns: bool = False) -> Mix:
-        return Mix(self._products_of(W), x)
+    def update(self, rule: Callable[..., Any], *vectors: Any) -> Any:
+        return rule(*vectors)
 
-    def push(self, x: Tensor, w: Any, P: Mixing) -> tuple[Tensor, Any, Handle[dict[int, Payload]]]:
-        """The weights w are a column (n, 1), or a float while all are equal. All messages arrive as one sum."""
-        products = self._products_of(P)
-        is_uniform = products.is_uniform and not isinstance(w, Tensor)
-        w = w if is_uniform else w * torch.ones_like(products.own)
-        received = products.of_peers(x), w * (1 - P.own[0]) if is_uniform else products.of_peers(w)
-        own: Any = P.own[0] if is_uniform else products.own
-        return x.mul_(own), w * own, Ready({0: received})
+    def merged(self, age: int) -> None:
+        self.staleness[age] += 1
 
-    def exchange(self, outgoing: Mapping[int, Payload], incoming: Sequence[int]) -> Handle[dict[int, Payload]]:
-        raise NotImplementedError("a stacked method cannot name other workers")
+    # -- handles ---------------------------------------------------------------------------------------------------
 
-    def _products_of(self, P: Mixing) -> Products:
-        if id(P) not in self._products:
-            self._products[id(P)] = Products(P, self._starts)
-        return self._products[id(P)]
+    def _start(self, call: tuple[Any, ...], kind: str, *terms: Any, reads: Sequence[Tensor] = ()) -> Started:
+        handle = Started(number := self.script.start(*call), kind, vectors(terms))
+        self.script.expect(number, handle)
+        self._read_later[number] = [(x, version(x)) for x in reads]
+        return handle
+
+    def finish(self, handle: Started) -> Any:
+        """Return the value of a handle."""
+        if handle.number is not None:
+            self.script.awaited(handle.number)
+            for x, seen in self._read_later.pop(handle.number, ()):
+                refuse_changed(x, seen)
+            handle.number = None
+        match handle.kind, *matrices(handle.terms, self.rows):
+            case "gradient", x, size:
+                value = vectors(self._gradient(x, size))
+            case "mix", x, number:
+                mixed = self._gossip(number).mixed
+                value = vectors(tuple(map(mixed, x)) if isinstance(x, tuple) else mixed(x))
+            case "onto", x, number, y:
+                value = vectors(self._gossip(number).change(x).add_(y))
+            case "shares", x, w:
+                value = {0: vectors((x, w))}
+            case "step", g, rates:
+                value = LateStep(vectors(g), rates)
+            case _:
+                return handle.terms[0]
+        handle.kind, handle.terms = "value", (value,)
+        return value
+
+    def end_step(self) -> None:
+        self._settle_gradient()
+        self.script.end_step()
+
+    # -- gradients and steps ---------------------------------------------------------------------------------------
+
+    @on_matrices
+    def gradient(self, x: Tensor, mean_over: Group | None = None) -> Started:
+        size = None if mean_over is None else self._size_of(mean_over)
+        return self._start(("gradient", size), "gradient", x, size, reads=[x])
+
+    def _gradient(self, x: Tensor, size: int | None) -> Tensor | Deferred:
+        self._settle_gradient()
+        if not self.learners[0].optimizers[0].has_stepped:  # the method may read `lr` and never call `descend`
+            for optimizer in (optimizer for each in self.learners for optimizer in each.optimizers):
+                optimizer.go_to(self.progress)
+        self._deferred = Deferred(x, self.progress, version(x))
+        self.progress, self.rate_taken = self.progress + 1, self.learners[0].lr
+        if size is None and self.plan.in_place:
+            return self._deferred
+        g = self.steps.gradient(self._deferred)
+        if size is not None and self.needs_since:
+            return self._compressed(lambda own, rows: own.gradient(g[rows], size, self.progress))
+        return g if size is None else _means(g, size)
+
+    def _settle_gradient(self) -> None:
+        if self._deferred is not None and not self._deferred.is_used:  # its losses and BatchNorm's statistics count
+            self.steps.gradient(self._deferred)
+        self._deferred = None
+
+    @on_matrices
+    def descend(self, x: Tensor, g: Tensor | Deferred, prepared: bool = False) -> Tensor:
+        return self.steps.descend(x, g, prepared)
+
+    @on_matrices
+    def prepared(self, x: Tensor, g: Tensor | Deferred, plain: bool = False) -> Tensor:
+        return self.steps.prepared(x, g, plain)
+
+    def forget(self) -> None:
+        for optimizer in (optimizer for each in self.learners for optimizer in each.optimizers):
+            optimizer.forget()
+
+    @on_matrices
+    def postpone(self, g: Tensor | Deferred) -> Started | None:
+        if self.size == 1:
+            return None
+        call, mean = self._mean(self.steps.gradient(g), self.everyone, 0.0, GRADIENTS)
+        return self._start(call, "step", mean, self._common(rate_of).optimizers[0].rates())
+
+    @on_matrices
+    def descend_late(self, x: Tensor, step: LateStep) -> Tensor:
+        g = matrices(step.g, self.rows)
+        return self.steps.moved(x, g, lambda optimizer, x, g: optimizer.descend_late(x, LateStep(g, step.rates)))
+
+    @on_matrices
+    def descend_ahead(self, x: Tensor, g: Tensor | Deferred) -> Tensor:
+        return self.steps.moved(x, g, lambda optimizer, x, g: optimizer.descend_ahead(x, g))
+
+    # -- means -----------------------------------------------------------------------------------------------------
+
+    @on_matrices
+    def all_reduce(self, x: Tensor, group: Group, since: Tensor | float | None = None, of: str = "") -> Started:
+        call, mean = self._mean(x, group, since, of)
+        return self._start(call, "value", mean)
+
+    average = all_reduce
+
+    def _mean(self, x: Tensor, group: Group, since: Any, of: str) -> tuple[tuple[Any, ...], Tensor]:
+        size = self._size_of(group)
+        call = "mean", layout_of(x), size, None if since is None else layout_of(since), of
+        if not self.needs_since:
+            return call, _means(x, size)
+
+        def mean(compressor: Any, rows: slice) -> Any:
+            return compressor.mean(
+                x[rows], size, since[rows] if isinstance(since, Tensor) else since, of, self.progress
+            )
+
+        return call, self._compressed(mean)
+
+    def _size_of(self, group: Group | Adjacent) -> int:
+        if group != self.everyone and not (isinstance(group, Adjacent) and self.size % group.size == 0):
+            raise NotStackableError("the method takes a mean over a group of its own")
+        return group.size
+
+    def _compressed(self, mean: Callable[[Any, slice], Tensor]) -> Tensor:
+        first = self._virtual_workers()[0].breakdown
+        sent = first.bytes_sent
+        rows = (slice(at, at + self.size) for at in range(0, self.rows, self.size))
+        means = torch.cat([mean(each.compressor, own) for each, own in zip(self.learners, rows, strict=True)])
+        self.script.note("bytes", first.bytes_sent - sent)  # the first means may be larger
+        return means
+
+    def _virtual_workers(self) -> list[Any]:
+        return [worker for each in self.learners if each.compressor for worker in each.compressor.workers]
+
+    @on_matrices
+    def unsent(self, like: Tensor, of: str = "") -> Tensor | None:
+        every = [worker.unsent(like[0], of) for worker in self._virtual_workers()]
+        return torch.stack(every) if every and every[0] is not None else None
+
+    def with_unsent(self, x: Tensor, of: str = "") -> Tensor:
+        return x if (unsent := self.unsent(x, of)) is None else x - unsent
+
+    def gain(self, of: str = "") -> float:
+        return next((float(worker.gain(of)) for worker in self._virtual_workers()), 1.0)
+
+    def backlog(self) -> int:
+        return next((int(worker.backlog()) for worker in self._virtual_workers()), 0)
+
+    # -- gossip ----------------------------------------------------------------------------------------------------
+
+    @on_matrices
+    def mix(self, x: Tensor | tuple[Tensor, ...], W: Mixing, in_turns: bool = False) -> Started:
+        parts, number = x if isinstance(x, tuple) else (x,), self.script.number_of(W)
+        call = "mix", tuple(map(layout_of, parts)), number, in_turns
+        return self._start(call, "mix", x, number, reads=parts)
+
+    @on_matrices
+    def push(self, x: Tensor, w: Any, P: Mixing) -> tuple[Tensor, Any, Started]:
+        """The weight w stays a float while all workers have the same."""
+        gossip = self._gossip(number := self.script.number_of(P))
+        own: Any = P.own[0]
+        if gossip.is_uniform and not isinstance(w, Tensor):
+            received = gossip.of_peers(x), w * (1 - own)
+            x = x.mul_(own)
+        else:
+            own = gossip.own
+            received = gossip.of_peers(x), gossip.of_peers(w * torch.ones_like(own))
+            x = x.mul_(own[:, None])
+        return x, w * own, self._start(("push", layout_of(x), number), "shares", *received)
+
+    @on_matrices
+    def swap(self, messages: Payload | list[Payload], W: Mixing) -> Started:
+        gossip = self._gossip(number := self.script.number_of(W))
+        every = messages if isinstance(messages, list) else [messages] * gossip.ports
+        columns = [
+            [part * torch.ones_like(gossip.own) if type(part) is float else part for part in one] for one in every
+        ]
+        received = [*zip(*(gossip.swapped([*parts]) for parts in zip(*columns, strict=True)), strict=True)]
+        layouts = tuple(layout_of(part) if part.dim() > 1 else 0.0 for part in columns[0])
+        return self._start(("swap", layouts, number), "value", received)
+
+
+def _means(x: Tensor, size: int) -> Tensor:
+    groups = x.reshape(len(x) // size, size, -1)
+    return groups.mean(1, keepdim=True).expand_as(groups).contiguous().view(x.shape)

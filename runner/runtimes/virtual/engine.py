@@ -187,10 +187,10 @@ class Engine:
         for task in self.tasks:
             task.forsake()
 
-    def run(self) -> None:
-        """Process events until all tasks have ended, or until nothing can happen without the `held` tasks."""
+    def run(self, is_needed: Callable[[], object] = lambda: True) -> None:
+        """Process events while that is needed, until all tasks have ended or nothing can happen without the `held`."""
         events, pop = self._events, heapq.heappop
-        while self.tasks:
+        while self.tasks and is_needed():
             if not events:
                 if self.held:
                     return

@@ -16,7 +16,7 @@ from distsgd.core.stand_in import STAND_IN
 from distsgd.models.layers import Dropout
 from distsgd.runner.problem import Problem
 from distsgd.runner.runtimes.gradients import Batched, NoGradients, Pool, Replicas
-from distsgd.runner.training.simulated_run import simulate
+from distsgd.runner.training.stacks import simulate
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 

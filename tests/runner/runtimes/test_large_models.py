@@ -17,7 +17,7 @@ from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.problem import Problem
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.training.components import assemble
-from distsgd.runner.training.simulated_run import simulate
+from distsgd.runner.training.stacks import simulate
 from distsgd.runner.training.train import train
 
 CPU = torch.device("cpu")

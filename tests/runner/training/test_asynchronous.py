@@ -21,8 +21,8 @@ from distsgd.runner.runtimes.gradients import Work
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
 from distsgd.runner.schema import Config
 from distsgd.runner.training.components import assemble
-from distsgd.runner.training.simulated_run import simulate
 from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.training.stacks import simulate
 from distsgd.runner.training.train import train
 
 EPOCHS, STEPS = 3, 5

@@ -1,0 +1,1 @@
+"""Runs on the stacked engine: `training` gives their numbers, `clock` their times, and `records` joins both."""

@@ -1,0 +1,64 @@
+"""A course is the numbers of one training. Runs that differ only in their cluster share it."""
+
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+from torch import Tensor
+
+from distsgd.runner.configuration.factories import make_span
+from distsgd.runner.runs.files import Row
+from distsgd.runner.runs.stopping import Progress
+from distsgd.runner.runtimes.stacked.learner import Learner
+from distsgd.runner.schema import Config
+from distsgd.runner.training.saving import Weights, save_model
+from distsgd.runner.training.stacked.compression import VirtualCompressor
+from distsgd.runner.training.task import Task
+from distsgd.runner.training.virtual_evaluation import Evaluator
+
+Run = tuple[Config, Path]
+
+
+@dataclass(slots=True)
+class Outcome:
+    """What a step has given."""
+
+    losses: Tensor  # of the whole stack
+    first_row: int
+    lr: float  # of the next step
+    scores: Row | None = None
+    ending: Row | None = None  # the last step has `staleness`, and perhaps `stopped_at` and `has_blown_up`
+
+
+class Course(Learner):
+    def __init__(self, runs: Sequence[Run], task: Task, rows: int) -> None:
+        config = task.config
+        super().__init__(config, task.replicas, task.make_batches(), make_span(config, task.per_epoch), rows)
+        self.runs, self.task = runs, task
+        self.compressor = VirtualCompressor(task) if config.compression else None
+        self.progress, self.has_ended = Progress(), False
+        self.outcomes = deque[Outcome]()  # those that are not recorded yet
+
+    @cached_property
+    def evaluator(self) -> Evaluator:
+        evaluator = Evaluator(self.task)
+        evaluator.keep = self.keep
+        return evaluator
+
+    def keep(self, weights: Weights) -> None:
+        """Save the final model, if that is wanted."""
+        for config, folder in self.runs:
+            if config.save_model:
+                save_model(config, folder, self.replicas.problem, self.task.dataset, weights)
+
+    def save(self) -> dict[str, Any]:
+        outcomes = [(each.losses, each.first_row, each.lr, each.scores) for each in self.outcomes]
+        return super().save() | {"progress": asdict(self.progress), "outcomes": outcomes}
+
+    def load(self, saved: dict[str, Any]) -> None:
+        super().load(saved)
+        self.progress = Progress(**saved["progress"])
+        self.outcomes.extend(Outcome(*each) for each in saved["outcomes"])

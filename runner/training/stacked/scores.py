@@ -1,0 +1,98 @@
+"""Evaluates all runs of a stack together."""
+
+from collections.abc import Callable, Sequence
+from functools import cached_property
+
+import torch
+from torch import Tensor
+
+from distsgd.runner.data.dataset import Batch, InMemory
+from distsgd.runner.data.scored import Scored
+from distsgd.runner.quadratics import StackedSquares
+from distsgd.runner.runs.files import Row, finite
+from distsgd.runner.runtimes.gradients import copied
+from distsgd.runner.stacked_model.model import StackedModel
+from distsgd.runner.training.evaluation import folded
+from distsgd.runner.training.saving import Weights
+from distsgd.runner.training.stacked.course import Course
+from distsgd.runner.training.task import Task
+from distsgd.runner.training.virtual_evaluation import Snapshot
+
+PIECE = 2**17  # the values of one run that are turned into float64 at a time
+MOST_KEPT = 2**25  # the values of held-out samples that are prepared only once
+Scorer = Callable[[Sequence[Course], Tensor, Tensor | None, bool], list[Row]]
+"""Takes some courses, their iterates (runs, n, d) and centres (runs, d), and whether this is their last evaluation."""
+
+
+def scorer_for(task: Task, model: StackedModel | StackedSquares | None) -> Scorer:
+    return _one_by_one if model is None or task.replicas.buffers else _Together(task, model)
+
+
+def _one_by_one(courses: Sequence[Course], xs: Tensor, centres: Tensor | None, last: bool) -> list[Row]:
+    rows = []
+    for run, course in enumerate(courses):
+        lanes, every = course.config.gpus_per_worker, course.replicas.buffers
+        centre = None if centres is None else centres[run]
+        buffers = ([*map(copied, every[at : at + lanes])] for at in range(0, course.config.ranks, lanes))
+        snapshots = {
+            rank: Snapshot(x, own, centre, 0) for rank, (x, own) in enumerate(zip(xs[run], buffers, strict=True))
+        }
+        rows.append(course.evaluator.evaluate(snapshots, [], last))
+    return rows
+
+
+class _Together:
+    """A `Scorer` for models without buffers."""
+
+    def __init__(self, task: Task, model: StackedModel | StackedSquares) -> None:
+        self.config, self.dataset, self.model = task.config, task.dataset, model
+        self.scored = Scored(task.dataset, task.config.evaluation)
+
+    @cached_property
+    def _kept(self) -> list[Batch] | None:
+        values = self.dataset.test_size * torch.Size(self.dataset.shape).numel()
+        return [*self.scored.held_out(0, 1)] if isinstance(self.dataset, InMemory) and values <= MOST_KEPT else None
+
+    def __call__(self, courses: Sequence[Course], xs: Tensor, centres: Tensor | None, last: bool) -> list[Row]:
+        config = self.config
+        means, distances = _means_and_distances(xs)
+        shown = centres if centres is not None and config.evaluated_model == "centre" else means
+        table = distances.new_zeros(*distances.shape, 16)  # see `evaluation.packed`
+        table[..., 0] = distances
+        if last or config.evaluation.own == "always":
+            table[..., [1, 2, 3, 11]] = self._scores(courses, xs)
+        table[:, :1, [4, 5, 6, 12]] = self._scores(courses, means[:, None])
+        if centres is not None:
+            table[:, :1, [8, 9, 10, 13]] = self._scores(courses, centres[:, None])
+        if len(self.scored.training):
+            table[:, :1, 14:] = self._scores(courses, shown[:, None], are_trained=True)[..., 1:3]
+        rows = folded(table.cpu(), 1)
+        if isinstance(self.model, StackedSquares):
+            spread = distances.square().mean(1) if config.evaluated_model == "workers" else 0.0
+            squares = self.model.squared_distances([each.task.dataset for each in courses], shown) + spread
+            for row, distance in zip(rows, squares.sqrt_().tolist(), strict=True):
+                row["distance_to_optimum"] = finite(distance)
+        for course, x in zip(courses, shown, strict=True) if last else ():
+            course.keep(Weights(x.clone(), {}))
+        return rows
+
+    def _scores(self, courses: Sequence[Course], xs: Tensor, are_trained: bool = False) -> Tensor:
+        """Score models (runs, k, d), and return (runs, k, 4). After a mean, neighbours are equal and count once."""
+        if isinstance(self.model, StackedSquares):
+            return self.model.scores([each.task.dataset for each in courses], xs)
+        scores = []
+        for own in xs:  # in a wider product, a run's bits would depend on the others
+            batches = self.scored.trained(0, 1) if are_trained else self._kept or self.scored.held_out(0, 1)
+            distinct, places = own.unique_consecutive(return_inverse=True, dim=0) if len(own) > 1 else (own, [0])
+            scores.append(self.model.scores(distinct, batches, buffers={})[places])
+        return torch.stack(scores)
+
+
+def _means_and_distances(xs: Tensor) -> tuple[Tensor, Tensor]:
+    """Return each run's mean model (runs, d), and its workers' distances from that in float64 (runs, n)."""
+    means, distances = [], []
+    for piece in xs.split(max(1, PIECE // xs.shape[1]), 2):
+        exact = piece.to(torch.float64, copy=True)
+        means.append(exact.mean(1, keepdim=True))
+        distances.append(torch.linalg.vector_norm(exact.sub_(means[-1]), dim=2))
+    return torch.cat(means, 2)[:, 0].to(xs.dtype), torch.linalg.vector_norm(torch.stack(distances, 2), dim=2)

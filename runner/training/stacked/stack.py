@@ -1,0 +1,89 @@
+"""Takes a stack from its first step to its summaries. The clocks lead, and the training goes as far as they need."""
+
+import json
+import logging
+import shutil
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
+from typing import Any
+
+from distsgd.runner.cluster import make
+from distsgd.runner.errors import UnwritableError
+from distsgd.runner.identity import VIRTUAL_GROUPS
+from distsgd.runner.runs import checkpoints
+from distsgd.runner.schema import Config
+from distsgd.runner.training.by_time import Timer
+from distsgd.runner.training.stacked.clock import Clock
+from distsgd.runner.training.stacked.course import Course
+from distsgd.runner.training.stacked.records import Record, Timeline
+from distsgd.runner.training.stacked.training import Training
+
+FLUSH_S = 0.25  # others can follow a run with this delay
+log = logging.getLogger("distsgd")
+
+
+def train_stack(courses: Sequence[Course], model: Any) -> None:
+    """A course with a checkpoint must be alone, and have a single run."""
+    (config, folder), task = courses[0].runs[0], courses[0].task
+    newest = checkpoints.newest(folder)
+    saved = checkpoints.load(folder, newest["step"], 0, task.replicas.problem.device) if newest else {}
+    training, timelines = Training(courses, model, saved), dict[str, Timeline]()
+    with ExitStack() as files:
+
+        def timeline_of(config: Config) -> Timeline:
+            if (key := _clock_key(config)) not in timelines:
+                steps = Clock(config, task, training.script, training.step_at).steps()
+                files.callback(steps.close)
+                timelines[key] = Timeline(config, steps, task.per_epoch, training.evaluated.last)
+            return timelines[key]
+
+        def record_of(course: Course, config: Config, folder: Any) -> Record:
+            return files.enter_context(
+                closing(Record(config, folder, course, timeline_of(config), saved.get("record")))
+            )
+
+        records = {course: [record_of(course, *run) for run in course.runs] for course in courses}
+        for _ in range(saved.get("recorded", 0)):
+            timeline_of(config).advance()
+        _record(training, records, Timer(config.checkpoint_every_s))
+
+
+def _clock_key(config: Config) -> str:
+    """Runs with the same key have the same times."""
+    seed = None if make.compute(config).is_steady else config.seed
+    return json.dumps([seed, *(config[group] for group in VIRTUAL_GROUPS)], default=str)
+
+
+def _record(training: Training, records: dict[Course, list[Record]], timer: Timer) -> None:
+    flushed_s = 0.0
+    while records:
+        for timeline in {record.timeline for own in records.values() for record in own}:
+            timeline.advance()
+        for course, own in [*records.items()]:
+            outcome = course.outcomes.popleft()
+            for record in own:
+                record.add(outcome)
+            if outcome.ending is not None:
+                for record in records.pop(course):
+                    shutil.rmtree(record.folder / "checkpoints", ignore_errors=True)
+        if time.monotonic() - flushed_s >= FLUSH_S:
+            flushed_s = time.monotonic()
+            for record in (record for own in records.values() for record in own):
+                record.save()
+        if timer.is_due:
+            for course, own in records.items():
+                _save_checkpoint(training, course, own)
+            timer.restart()
+
+
+def _save_checkpoint(training: Training, course: Course, records: list[Record]) -> None:
+    saved, step = training.save(course), training.worker.progress
+    for record in records if saved else ():
+        content = {**(saved or {}), "record": record.save(), "recorded": record.timeline.step}
+        try:
+            checkpoints.begin(record.folder, step)
+            checkpoints.save(record.folder, step, 0, content)
+            checkpoints.complete(record.folder, step, by_time=True)
+        except UnwritableError as error:
+            log.warning("distsgd: training goes on without this checkpoint (checkpoint_every_s): %s", error)

@@ -1,0 +1,168 @@
+"""Runs a method once for all workers of several courses, without a clock. It goes only as far as it is asked."""
+
+import math
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any, cast
+
+from torch import Tensor
+from torch.utils._pytree import tree_leaves, tree_map_only
+
+from distsgd.algorithms.stepwise import Stepwise
+from distsgd.algorithms.worker import Worker
+from distsgd.core.serialization import decode, encode, instances_in
+from distsgd.core.survival import steps_in_place
+from distsgd.runner import config as configs
+from distsgd.runner.cluster import make
+from distsgd.runner.configuration.factories import make_algorithm
+from distsgd.runner.configuration.graphs import make_graph
+from distsgd.runner.randomness import states_of_generators
+from distsgd.runner.runs.evaluation_steps import EvaluationSteps
+from distsgd.runner.runs.files import Row
+from distsgd.runner.runtimes.stacked.rows import NotStackableError, by_rows, has_rows, matrices, vectors
+from distsgd.runner.runtimes.stacked.script import Script, Step
+from distsgd.runner.runtimes.stacked.worker import Plan, StackedWorker, Started
+from distsgd.runner.training.stacked.course import Course, Outcome
+from distsgd.runner.training.stacked.scores import scorer_for
+
+LEAST_BUSY = 0.75  # the courses that have ended leave the stack once the others are at most this share of it
+
+
+class Training:
+    """Gives each course its `outcomes`. To resume a single course, pass what `save` has returned as `saved`."""
+
+    def __init__(self, courses: Sequence[Course], model: Any, saved: dict[str, Any] | None = None) -> None:
+        task = courses[0].task
+        config, per_epoch = task.config, task.per_epoch
+        self.algorithm, self.script, self.scorer = make_algorithm(config), Script(), scorer_for(task, model)
+        graph = make_graph(config, self.algorithm, config.workers, per_epoch)
+        length = per_epoch, configs.iterations(config, per_epoch)
+        self.plan = Plan(make.workers_per_node(config), *length, graph, model, steps_in_place(self.algorithm))
+        self.evaluated = EvaluationSteps.of(config.evaluation.every, per_epoch, config.epochs)
+        self.has_ended = False
+        self._final: tuple[Tensor, Tensor | None] | None = None
+        self._generators = states_of_generators()
+        if saved:
+            self.script.load(saved["script"])
+            courses[0].load(saved["course"])
+        self._begin(courses, saved and saved["method"])
+
+    def _begin(self, courses: Sequence[Course], method: dict[str, Any] | None) -> None:
+        self.courses = courses
+        self.worker = worker = StackedWorker(courses, self.plan, self.script)
+        if method:
+            is_matrix = iter(method["is_matrix"])
+            state = tree_map_only(Tensor, lambda each: vectors(each) if next(is_matrix) else each, method["state"])
+            worker.state, worker.resumes, worker.staleness = decode(state), True, Counter(method["staleness"])
+            worker.progress, worker.rate_taken = method["progress"]
+            for handle in instances_in(worker.state, Started):
+                if handle.number is not None:
+                    self.script.expect(handle.number, handle)
+        self._run = self.algorithm.run(cast("Worker", worker))
+        self._next_evaluation = self.evaluated.after(worker.progress)
+
+    def step_at(self, position: int) -> Step | None:
+        """Return a step of the script, or None after the last."""
+        steps = self.script.steps
+        while len(steps) <= position and not self.has_ended:
+            self._step()
+        return steps[position] if position < len(steps) else None
+
+    def _step(self) -> None:
+        worker, value = self.worker, None
+        step = self._run.__anext__().__await__()
+        try:
+            while True:
+                value = worker.finish(by_rows(worker.rows, step.send, value))
+        except StopIteration as stop:
+            worker.end_step()
+            self._after_step(stop.value)
+        except StopAsyncIteration:
+            if self._final is None:
+                raise NotStackableError("the method ends before the run") from None
+            self.has_ended = True
+            self._evaluate(*self._final, last=True)
+
+    def _after_step(self, x: Tensor) -> None:
+        worker, position = self.worker, len(self.script.steps)
+        if worker.progress != min(position, self.evaluated.last):
+            raise NotStackableError("the method does not take exactly one gradient in each step")
+        if position == 1:
+            self._check_generators()
+        if position == worker.progress:  # after the last step, the method may still settle
+            for run, course in enumerate(self.courses):
+                if not course.has_ended:
+                    course.outcomes.append(Outcome(worker.steps.losses, run * worker.size, course.lr))
+        if position >= self.evaluated.last:
+            xs, centres = self._models(x)
+            self._final = xs.clone(), None if centres is None else centres.clone()
+        elif position == self._next_evaluation:
+            self._next_evaluation = self.evaluated.after(position)
+            self._evaluate(*self._models(x), last=False)
+            self._shrink()
+
+    def _models(self, x: Tensor) -> tuple[Tensor, Tensor | None]:
+        """Return the iterates (runs, n, d), and the centres (runs, d) if the method has them."""
+        worker, centre = self.worker, getattr(self.algorithm, "centre", None)
+        centres = None if centre is None else matrices(by_rows(worker.rows, centre, worker.state), worker.rows)
+        xs = matrices(x, worker.rows).unflatten(0, (-1, worker.size))
+        return xs, None if centres is None else centres[:: worker.size]
+
+    def _evaluate(self, xs: Tensor, centres: Tensor | None, last: bool) -> None:
+        self._check_generators()
+
+        def scores(runs: list[int], last: bool) -> list[Row]:
+            some = runs if len(runs) < len(xs) else slice(None)
+            models = xs[some], None if centres is None else centres[some]
+            return self.scorer([self.courses[run] for run in runs], *models, last) if runs else []
+
+        busy = [run for run, course in enumerate(self.courses) if not course.has_ended]
+        ending: dict[int, Row] = {}
+        for run, row in zip(busy, scores(busy, last), strict=True):
+            course = self.courses[run]
+            course.outcomes[-1].scores = row
+            if last:
+                ending[run] = {}
+            elif (reason := course.progress.ending(course.config, row)) is not None:
+                ending[run] = {"stopped_at": self.worker.progress, "has_blown_up": reason == "growth"}
+        for run, row in () if last else zip(ending, scores([*ending], True), strict=True):
+            self.courses[run].outcomes[-1].scores = row
+        for run, about in ending.items():
+            staleness = {age: count * self.worker.size for age, count in self.worker.staleness.items()}
+            self.courses[run].outcomes[-1].ending = about | {"staleness": staleness}
+            self.courses[run].has_ended = True
+
+    def _check_generators(self) -> None:
+        if self._generators != states_of_generators():
+            raise NotStackableError("the run draws from a global random generator, so the order matters")
+
+    def _shrink(self) -> None:
+        busy = [run for run, course in enumerate(self.courses) if not course.has_ended]
+        if 0 < len(busy) <= math.floor(LEAST_BUSY * len(self.courses)) and (method := self._method(busy)):
+            self._begin([self.courses[run] for run in busy], method)
+
+    def _method(self, runs: list[int]) -> dict[str, Any] | None:
+        """Return the method's state in these runs. Only `Stepwise` is known to have all of it in one object."""
+        worker = self.worker
+        try:
+            state = encode(worker.state) if type(self.algorithm).run is Stepwise.run else None
+        except TypeError:
+            state = None
+        if state is None:
+            return None
+
+        def cut(x: Tensor) -> Tensor:
+            return matrices(x, worker.rows).unflatten(0, (-1, worker.size))[runs].flatten(0, 1) if has_rows(x) else x
+
+        return {
+            "state": tree_map_only(Tensor, cut, state),
+            "is_matrix": [has_rows(each) for each in tree_leaves(state) if isinstance(each, Tensor)],
+            "progress": (worker.progress, worker.rate_taken),
+            "staleness": dict(worker.staleness),
+        }
+
+    def save(self, course: Course) -> dict[str, Any] | None:
+        """Return all that a course needs to go on by itself, or None if that cannot be saved."""
+        if course.has_ended or self._final or not (method := self._method([self.courses.index(course)])):
+            return None
+        return {"method": method, "course": course.save(), "script": self.script.save()}
