@@ -162,7 +162,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--write", action="store_true", help=f"write results/choosing/{PAGE.name}")
     options = parser.parse_args()
-    multiprocessing.set_forkserver_preload(["distsgd.runner.training.preload", "torchvision", "huggingface_hub"])
+    multiprocessing.set_forkserver_preload(["distsgd.runner.launchers.preload", "torchvision", "huggingface_hub"])
     require_emulated_hosts()
     lines = [
         '# "auto" against fixed choices\n',

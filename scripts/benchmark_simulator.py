@@ -35,8 +35,8 @@ from distsgd.runner.configuration.factories import make_model, make_sampler
 from distsgd.runner.data import load as load_dataset
 from distsgd.runner.machine.memory import keep_freed_memory
 from distsgd.runner.schema import Config
+from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training.simulation import Simulation
-from distsgd.runner.training.stacks import simulate
 
 VIRTUAL = ("launcher=simulated", "gpus_per_node=1", "device=cpu", "schedule=constant")
 CASES = {

@@ -18,7 +18,7 @@ from configuring import configure
 
 from distsgd.runner.machine.memory import keep_freed_memory
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.training.stacks import simulate
+from distsgd.runner.stacks.engines import simulate
 
 COMMON = "launcher=simulated launcher.threads=1 gpus_per_node=1 device=cpu evaluation.every_steps=1M"
 PLAIN = "optimizer=plain_sgd optimizer.lr=0.05 optimizer.weight_decay=0 schedule=constant"

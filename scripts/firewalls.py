@@ -23,7 +23,7 @@ from networks.internet import Internet, Machine, missing
 from trainings import own_loops
 from trainings.own_loops import PERIOD, PORT, Loops, until
 
-import distsgd.runner.training.preload  # noqa: F401 - so that no machine has to import it
+import distsgd.runner.launchers.preload  # noqa: F401 - so that no machine has to import it
 from distsgd.runner.launchers import fork_server
 from distsgd.runner.main import main as run_experiment
 

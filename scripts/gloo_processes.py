@@ -34,7 +34,7 @@ def run_in_group(
     The function must be importable. Without `hosts`, the processes use the loopback interface. If one process fails,
     all are stopped and a RuntimeError is raised. If it `forks`, the processes inherit this one's imports and data.
     """
-    multiprocessing.set_forkserver_preload(["distsgd.runner.training.preload"])
+    multiprocessing.set_forkserver_preload(["distsgd.runner.launchers.preload"])
     context = multiprocessing.get_context("fork") if forks else multiprocessing.get_context("forkserver")
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
         pipes = []

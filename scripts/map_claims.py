@@ -33,7 +33,7 @@ from distsgd.runner.runs import configured
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.run import Run
 from distsgd.runner.schema import Config
-from distsgd.runner.training.stacks import simulate
+from distsgd.runner.stacks.engines import simulate
 
 SHOWCASE = Path(__file__).parents[1] / "results/showcase"
 GBIT = 1.25e8  # bytes per second

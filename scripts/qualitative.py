@@ -33,7 +33,7 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.metrics import bytes_written, top1_key, written
 from distsgd.runner.runs.run import Run, read_evaluations
 from distsgd.runner.schema import Config
-from distsgd.runner.training.stacks import simulate
+from distsgd.runner.stacks.engines import simulate
 
 OUTPUT = Path(__file__).resolve().parent.parent / "results/simulator" / "qualitative.txt"
 VIRTUAL = ("launcher=simulated", "cluster=10gbe", "device=cpu")

@@ -37,8 +37,8 @@ from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.runner.emulation.cabling import CABLE
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runtimes.attendance import Attendance
+from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training import simulation
-from distsgd.runner.training.stacks import simulate
 
 WORKERS, GRADIENT_S, DETECTION_S = 8, 0.1, 4.0
 TASK = (

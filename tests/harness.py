@@ -16,6 +16,7 @@ from distsgd.runner.training.components import Parts, assemble
 from distsgd.runner.training.simulation import Simulation
 
 SMALL = ("dataset=digits", "model=mlp", "model.hidden=[16]", "batch_size=8", "device=cpu", "evaluation.every=1000")
+ONE_BY_ONE = ("launcher=simulated", "problem.batched=false")  # the simulator then has the bits of real processes
 DOUBLE = ("problem.dtype=float64",)
 HEAVY_BALL = ("optimizer.nesterov=false", "optimizer.momentum=0.9", "optimizer.weight_decay=0.01")
 
@@ -68,7 +69,7 @@ def run(*overrides: str, steps: int | None = None) -> Tensor:
 
 def simulated_run(*overrides: str, steps: int | None = None) -> Tensor:
     """Do the same as `run` in the simulator."""
-    return simulated(Simulation(configure(*overrides, "launcher=simulated"), torch.device("cpu")), steps)
+    return simulated(Simulation(configure(*ONE_BY_ONE, *overrides), torch.device("cpu")), steps)
 
 
 def simulated(simulation: Simulation, steps: int | None = None) -> Tensor:

@@ -8,7 +8,7 @@ import sys
 from unittest import mock
 
 MODULES = (
-    *("distsgd.runner.training.preload", "distsgd.runner.training.process", "distsgd.runner.main"),
+    *("distsgd.runner.launchers.preload", "distsgd.runner.launchers.process", "distsgd.runner.main"),
     *("distsgd.runner.launchers.launch", "distsgd.runner.experiments", "distsgd.runner.configuration.sweeps"),
     *(
         "torch._dynamo",

@@ -48,14 +48,16 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "emulation": "machine cluster",
     "report": "runs",
     "configuration": "machine data runs cluster emulation",
+    "stacked_model": "",
     "runtimes": "data",
     "runtimes.elastic": "",
     "runtimes.real": "cluster runtimes.elastic",
     "runtimes.virtual": "cluster runtimes",
     "runtimes.stacked": "data runtimes",
-    "training": "machine data runs cluster emulation configuration runtimes runtimes.real runtimes.virtual "
-    "runtimes.stacked",
-    "launchers": "machine runs emulation configuration training",
+    "training": "machine data runs cluster emulation configuration stacked_model runtimes runtimes.real "
+    "runtimes.virtual",
+    "stacks": "data runs cluster configuration stacked_model runtimes runtimes.virtual runtimes.stacked training",
+    "launchers": "machine runs emulation configuration runtimes.real training stacks",
     "studies": "data runs configuration report",
     "tuning": "runs configuration",
     "claims": "runs configuration report studies",
@@ -84,6 +86,8 @@ LOAD_TORCH = {
     "configuration.rehearsal",
     "configuration.repeating",
     "configuration.samplers",
+    "launchers.preload",
+    "launchers.process",
     "machine.devices",
     "machine.halting",
 }

@@ -17,7 +17,7 @@ import distsgd
 from distsgd.runner.machine.memory import kept_until_exit
 
 HOME = Path(distsgd.__file__).parents[1]
-PRELOADED = ("distsgd.runner.launchers.quiet_start", "distsgd.runner.training.preload")
+PRELOADED = ("distsgd.runner.launchers.quiet_start", "distsgd.runner.launchers.preload")
 SPAWN = util.spawnv_passfds  # how multiprocessing starts a new interpreter
 
 
@@ -30,7 +30,7 @@ def start(libraries: Sequence[str]) -> None:
     multiprocessing.set_forkserver_preload([*PRELOADED, *libraries])
     if can_fork():
         with kept_until_exit():
-            import distsgd.runner.training.preload  # noqa: F401
+            import distsgd.runner.launchers.preload  # noqa: F401
 
         util.spawnv_passfds = partial(_fork_server, libraries)
     with contextlib.chdir(HOME), contextlib.ExitStack() as undo:

@@ -145,7 +145,7 @@ class Sweep:
 
     def run_together(self, cells: list[Cell]) -> None:
         """Simulate `launcher.at_once` stacks at a time, and divide the cores among them."""
-        from distsgd.runner.training.stacks import stacks_of
+        from distsgd.runner.stacks.engines import stacks_of
 
         first = cells[0][0]
         at_once = first.launcher.jobs or first.launcher.at_once or (1 if first.device == "cuda" else cores())

@@ -147,7 +147,7 @@ def main_rank_on_host(folder: str, hosts: Hosts | None) -> None:
         fork_server.accept_ctrl_c()
         if hosts is not None:
             hosts.enter(rank)
-        from distsgd.runner.training.process import main_rank
+        from distsgd.runner.launchers.process import main_rank
     except Exception as error:  # the rank has no log yet
         RunFolder(Path(folder)).write_error(rank, f"{type(error).__name__}: {error}", traceback.format_exc())
         raise

@@ -155,7 +155,7 @@ def open_folder(
 
 def environment(config: Config) -> Row:
     """Return the content of environment.json: the machine, versions, the command and the commit."""
-    from distsgd.runner.training.process import describe_machine
+    from distsgd.runner.launchers.process import describe_machine
 
     machine, (commit, dirty) = {**describe_machine()}, version.commit()
     packages = _installed_packages()

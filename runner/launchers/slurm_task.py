@@ -75,7 +75,7 @@ class SlurmTask:
             _describe_attempt(run.path)
 
         with kept_until_exit():
-            from distsgd.runner.training.process import main_rank
+            from distsgd.runner.launchers.process import main_rank
 
         if (halted := main_rank(self.folder, stops=())) is not None:
             _give_way(run.path, here.rank, halted, requeue=bool(config.launcher["requeue"]))

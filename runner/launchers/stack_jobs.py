@@ -78,7 +78,7 @@ class StackTask:
         sys.path += [entry for entry in self.path if entry not in sys.path]
         os.environ |= {"RANK": "0", "LOCAL_RANK": "0"}
         threading.Thread(target=self._give_way, daemon=True).start()
-        from distsgd.runner.training.process import main_rank
+        from distsgd.runner.launchers.process import main_rank
 
         main_rank(*self.folders, stops=())
 

@@ -162,7 +162,7 @@ def _worker(folder: str, rank: int, variables: dict[str, str], hosts: Hosts | No
     os.environ.update(variables)
     if hosts is not None:
         hosts.enter(rank)
-    from distsgd.runner.training.process import main_rank
+    from distsgd.runner.launchers.process import main_rank
 
     if main_rank(folder, stops=stops) is not None:
         os._exit(HALTED)

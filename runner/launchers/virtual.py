@@ -74,6 +74,6 @@ class SideBySide:
 def _only_rank(*folders: str) -> None:
     accept_ctrl_c()
     os.environ |= {"RANK": "0", "LOCAL_RANK": "0"}  # as elastic launch would set them
-    from distsgd.runner.training.process import main_rank
+    from distsgd.runner.launchers.process import main_rank
 
     main_rank(*folders)

@@ -216,7 +216,7 @@ def folded(tables: Tensor, per_worker: int, there: Sequence[int] | None = None) 
 
 def _named(of_workers: list[float], of_mean: list[float], centre: list[float], rest: list[float]) -> Row:
     distance, largest, bytes_sent, *own = of_workers
-    top1, deviation, loss, own_top5 = own or [None] * 4
+    top1, deviation, loss, own_top5 = own or (None, None, None, None)
     (correct, mean_loss, samples), (_, mean_top5, centre_top5, train_loss, train_samples) = of_mean, rest
     row: Row = {
         "top1_mean_model": correct / samples,

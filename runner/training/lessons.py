@@ -49,7 +49,7 @@ class Lesson(NoGradients):
 
 def key_of(config: Config, folder: Path) -> str | None:
     """Hash what determines a run's numbers. Return None if they cannot be shared."""
-    if not is_predictable(config) or config.problem.batched:  # timing decides which gradients are batched
+    if not is_predictable(config):
         return None
     environment = read_json(RunFolder(folder).environment_file)
     if not environment or environment["dirty"]:  # uncommitted code has no version to compare

@@ -10,6 +10,7 @@ from distsgd.runner.cluster.make import iterations_per_epoch
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.metrics import SCORES
 from distsgd.runner.runs.run import write_summary
+from distsgd.runner.runtimes.gradients import Batched
 from distsgd.runner.schema import Config
 from distsgd.runner.training import lessons, repetition
 from distsgd.runner.training.recording import Journal, Recorder
@@ -54,7 +55,8 @@ def _write_simulated(config: Config, folder: Path, simulation: Simulation) -> No
     missed = workers[0].missed.summary(len(workers)) | {"time_lost_s": None} if goes_on else None
     summary = summarise(config, totals, final, simulation.per_epoch, simulation.staleness, missed=missed)
     write_summary(folder, summary)
-    if replicas and lesson is None and not simulation.cluster.was_watched:
+    is_rounded_by_time = isinstance(simulation.source, Batched) and not simulation.source.model.is_rowwise_exact
+    if replicas and lesson is None and not (simulation.cluster.was_watched or is_rounded_by_time):
         lessons.keep(config, folder)
 
 

@@ -10,8 +10,8 @@ import torch
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.schema import Config
+from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training.simulation import Simulation
-from distsgd.runner.training.stacks import simulate
 
 
 def summary_of(config: Config) -> Row:

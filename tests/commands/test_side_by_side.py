@@ -19,14 +19,15 @@ STACK = ("-m", "launcher=simulated", "launcher.at_once=1", "nodes=2", "gpus_per_
 UNLUCKY = """
 import os, signal, time
 from distsgd.runner.main import main
-from distsgd.runner.training import process, stacks
+from distsgd.runner.launchers import process
+from distsgd.runner.stacks import engines
 
 def in_turn(runs, device):
     print("seeds", *(config.seed for config, _ in runs))
     for config, folder in runs:
         if config.seed == 1:
             {mishap}
-        stacks.simulate_together([(config, folder)], device)
+        engines.simulate_together([(config, folder)], device)
 
 process.simulate_together = in_turn
 if __name__ == "__main__":

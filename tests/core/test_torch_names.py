@@ -33,6 +33,7 @@ PRIVATE = re.compile(r"_[A-Za-z]\w*|__dynamo\w+")
 OPTIONAL = {  # the code has a fallback for these, or only recognizes them. An owner has the name, or its source does
     "torch": "_fused_sgd_ _foreach_mul_ _dynamo _inductor",
     "torch._C": "_is_cow_tensor _storage_Use_Count",
+    "torch.ops.mkldnn": "_linear_pointwise",
     "torch._C._autograd": "_top_saved_tensors_default_hooks",
     "torch._C._functions.MulBackward0": "_input_metadata _saved_self _saved_other",
     "torch._C._functions.NllLossBackward0": """

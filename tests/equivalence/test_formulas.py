@@ -12,7 +12,7 @@ from references import Reference
 from torch import Tensor
 
 from distsgd.algorithms.diloco import kept_of
-from distsgd.algorithms.noloco import partner_of
+from distsgd.algorithms.noloco import pairs_at
 from distsgd.runner.training.simulation import Simulation
 
 pytestmark = pytest.mark.usefixtures("one_thread")
@@ -297,8 +297,7 @@ def test_noloco_equals_its_formula(nodes):
     simulation, reference = begun("noloco period=3 outer_momentum=0.5 outer_lr=0.7", *ADAMW, *size)
 
     def partners(k: int) -> list[int]:
-        pairs = [partner_of(worker, k) for worker in simulation.cluster.workers]
-        return [pair[0] if pair else rank for rank, pair in enumerate(pairs)]
+        return [next(iter(pairs_at(each, k).incoming[each.rank]), each.rank) for each in simulation.cluster.workers]
 
     iterates = simulated(simulation, STEPS)
     assert relative(iterates, noloco(reference, 3, 0.5, 0.7, partners).permute(2, 0, 1)) <= 1e-9

@@ -20,8 +20,8 @@ from distsgd.core.conf.build import locate
 from distsgd.runner.config import conf_dir
 from distsgd.runner.data.fashion_mnist import DEBIAN
 from distsgd.runner.schema import Config
+from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training.simulation import Simulation
-from distsgd.runner.training.stacks import simulate
 from distsgd.runner.training.train import train
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.usefixtures("one_thread")]

@@ -13,8 +13,7 @@ from distsgd.runner.runs.files import read_rows
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runtimes.stacked.worker import StackedWorker
 from distsgd.runner.stacked_model import model
-from distsgd.runner.training import stacks
-from distsgd.runner.training.stacked import records, stack, training
+from distsgd.runner.stacks import engines, records, stack, training
 
 CPU = torch.device("cpu")
 BASE = (
@@ -75,7 +74,7 @@ def make(folder, lines, is_batched="auto"):
     ]
     for _, path in runs:
         RunFolder(path).log_folder.mkdir(parents=True, exist_ok=True)
-    stacks.simulate_together(runs, CPU)
+    engines.simulate_together(runs, CPU)
     return [read(RunFolder(path)) for _, path in runs]
 
 
@@ -107,6 +106,7 @@ def assert_same_records(folder, line, engine="stacked"):
         assert [*rows[0]] == [*expected_rows[0]]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("method", METHODS + COMPRESSED)
 def test_a_method_gives_the_same_records(method, tmp_path):
     assert_same_records(tmp_path, f"{SMALL} algorithm={method}")
@@ -118,6 +118,7 @@ def test_other_settings_give_the_same_records(line, tmp_path, monkeypatch):
     assert_same_records(tmp_path, f"{SMALL} {line}")
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("line", LONG)
 def test_an_extrapolated_clock_gives_the_same_times(line, tmp_path):
     assert_same_records(tmp_path, f"{SMALL} steps=263 evaluation.every_steps=110 optimizer.lr=0.003 {line}")
@@ -217,6 +218,7 @@ SWEEPS = [
 ]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("line", SWEEPS)
 def test_a_run_has_the_same_bits_in_any_stack(line, tmp_path):
     """The highest rate diverges, and leaves the stack."""
@@ -234,7 +236,7 @@ def test_runs_that_differ_in_their_cluster_are_trained_once(tmp_path, monkeypatc
     monkeypatch.setattr(training.Training, "_begin", lambda *given: sizes.append(len(given[1])) or begin(*given))
     lines = [f"{SMALL} seed={seed} cluster={name}" for seed in (0, 1, 2) for name in ("10gbe", "islands_1g")]
     configs = [configure(*line.split(), results_dir=tmp_path) for line in lines]
-    assert stacks.stacks_of([*configs, configure(*SMALL.split(), "algorithm=sgp", results_dir=tmp_path)], 1) == [
+    assert engines.stacks_of([*configs, configure(*SMALL.split(), "algorithm=sgp", results_dir=tmp_path)], 1) == [
         [*range(6)],
         [6],
     ]

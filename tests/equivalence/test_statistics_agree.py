@@ -19,7 +19,7 @@ from harness import SMALL, configure, run_processes
 
 from distsgd.runner.problem import Problem
 from distsgd.runner.schema import Config
-from distsgd.runner.training.stacks import simulate
+from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training.train import train
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]

@@ -18,10 +18,10 @@ from distsgd.runner.data.files import notes
 from distsgd.runner.data.imagenet import imagenet
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.identity import content, identity, settings
+from distsgd.runner.launchers.process import describe_error
 from distsgd.runner.network import make_network, profile
 from distsgd.runner.problem import Problem
 from distsgd.runner.schema import Config
-from distsgd.runner.training.process import describe_error
 
 CPU, GPU = torch.device("cpu"), torch.device("cuda")
 ON_GPU = ("device=cuda", "nodes=1", "launcher=local")

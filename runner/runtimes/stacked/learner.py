@@ -19,8 +19,8 @@ ENTRY_BY_ENTRY = ("torch.optim.SGD", "torch.optim.Adam", "torch.optim.AdamW", "t
 class Compressor(Protocol):
     """Takes the compressed means of one run. Its `workers` hold what the compression has not sent yet."""
 
-    workers: Sequence[Any]
-
+    @property
+    def workers(self) -> Sequence[Any]: ...
     def gradient(self, g: Tensor, size: int, step: int) -> Tensor: ...
     def mean(self, x: Tensor, size: int, since: Tensor | float | None, of: str, step: int) -> Tensor: ...
 

@@ -14,7 +14,8 @@ from torch._C import _functorch
 F = TypeVar("F", bound=Callable[..., Any])
 LEVEL = 1  # no other transform is active
 RANDOMNESS = "same"  # a method that cannot read its rank seeds a generator alike on all workers
-_functorch._set_vmap_fallback_warning_enabled(False)  # torch then loops over the rows, as separate workers would
+# torch loops over the rows in that case, as separate workers would
+_functorch._set_vmap_fallback_warning_enabled(False)  # type: ignore[attr-defined]
 
 
 class NotStackableError(Exception):

@@ -19,7 +19,7 @@ from distsgd.runner.runs.files import write_output
 from distsgd.runner.runs.finding import find_runs
 from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.runs.run import damage, read_evaluations
-from distsgd.runner.training.stacks import simulate
+from distsgd.runner.stacks.engines import simulate
 
 DAMAGES = {
     "empty": lambda whole, other: b"",

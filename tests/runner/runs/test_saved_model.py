@@ -23,7 +23,7 @@ from distsgd.runner.launchers.planned_runs import PlannedRun
 from distsgd.runner.runs import checkpoints, saved_model
 from distsgd.runner.runs.files import write_json
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.training.stacks import simulate
+from distsgd.runner.stacks.engines import simulate
 
 SHORT = f"model={__name__}:Tied device=cpu nodes=2 steps=7 batch_size=8 dataset.test_samples=50"
 

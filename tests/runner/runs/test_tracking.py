@@ -22,7 +22,7 @@ from distsgd.runner.runs import checkpoints, tracking
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.tracker_process import Curves
 from distsgd.runner.runs.trackers import TRACKERS
-from distsgd.runner.training.stacks import simulate
+from distsgd.runner.stacks.engines import simulate
 
 REAL = (*SMALL, "launcher=local", "nodes=2", "algorithm=sgp")
 SIMULATED = (*SMALL, "launcher=simulated", "nodes=2", "gpus_per_node=1")

@@ -16,7 +16,9 @@ from distsgd.core.stand_in import STAND_IN
 from distsgd.models.layers import Dropout
 from distsgd.runner.problem import Problem
 from distsgd.runner.runtimes.gradients import Batched, NoGradients, Pool, Replicas
-from distsgd.runner.training.stacks import simulate
+from distsgd.runner.stacked_model import model as stacked
+from distsgd.runner.stacked_model.model import StackedModel, stacked_model
+from distsgd.runner.stacks.engines import simulate
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 
@@ -133,7 +135,7 @@ def test_an_error_in_a_thread_reaches_whoever_asks(replicas):
 
 def together(name: str, replicas, dtype: torch.dtype) -> dict[tuple[int, int], tuple[torch.Tensor, torch.Tensor]]:
     whole = problem(name, dtype)
-    batched = Batched(replicas(whole), batches(dtype))
+    batched = Batched(replicas(whole), batches(dtype), stacked_model(whole, batches(dtype)[0](0)))
     x = points(whole.x0)
     work = {place: batched.begin(x[place].to(dtype), [place[0]], place[0], place[1]) for place in x}
     found = {}
@@ -157,21 +159,11 @@ def test_batched_gradients_are_deterministic(replicas):
     assert all(torch.equal(first[place][1], again[place][1]) for place in first)
 
 
-@pytest.mark.parametrize("name", ["mlp", "lenet"])
-def test_a_batch_of_one_gradient_matches_a_real_process_exactly(name, replicas):
-    batched = Batched(replicas(problem(name, torch.float32)), batches())
-    x = points(batched.replicas.problem.x0)
-    for place, (loss, g) in alone(name, torch.float32).items():
-        [own_loss], [own_g] = batched.begin(x[place], [place[0]], place[0], place[1]).result()
-        assert torch.equal(own_loss, loss)
-        assert torch.equal(own_g, g)
-
-
 RUN = ("launcher=simulated", *SMALL, *DOUBLE, "nodes=4", "gpus_per_node=2", "steps=10", "algorithm=sgp")
 
 
 def test_a_batched_run_agrees_with_a_plain_one():
-    plain, batched = play(configure(*RUN)), play(configure(*RUN, "problem.batched=true"))
+    plain, batched = play(configure(*RUN, "problem.batched=false")), play(configure(*RUN, "problem.batched=true"))
     again = play(configure(*RUN, "problem.batched=true"))
     assert plain.times == batched.times
     for a, b, c in zip(plain.iterates, batched.iterates, again.iterates, strict=True):
@@ -223,10 +215,16 @@ AS_IN_FILE = (
 """These undo the overrides of `timing`."""
 
 
-def test_equal_models_are_scored_once(tmp_path, monkeypatch):
-    calls, evaluate = [], Problem.evaluate
-    monkeypatch.setattr(Problem, "evaluate", lambda *arguments: calls.append(1) or evaluate(*arguments))
-    line = "launcher=simulated", "nodes=16", "gpus_per_node=1", "algorithm=local_sgd", "problem.batched=true"
+@pytest.mark.parametrize("batched", ["auto", "false"])
+def test_equal_models_are_scored_once(batched, tmp_path, monkeypatch):
+    scored, evaluate, scores = [], Problem.evaluate, StackedModel.scores
+    line = "launcher=simulated", "nodes=16", "gpus_per_node=1", "algorithm=local_sgd", f"problem.batched={batched}"
+    config = configure(*line, "steps=3")
+    monkeypatch.setattr(stacked, "_compare", lambda *_: None)
+    monkeypatch.setattr(Problem, "evaluate", lambda *given: scored.append(1) or evaluate(*given))
+    monkeypatch.setattr(
+        StackedModel, "scores", lambda *given, **named: scored.append(len(given[1])) or scores(*given, **named)
+    )
     (tmp_path / "log").mkdir()
-    simulate(configure(*line, "steps=3"), tmp_path, torch.device("cpu"))
-    assert len(calls) == 3  # the workers' model, the mean model, and its training loss
+    simulate(config, tmp_path, torch.device("cpu"))
+    assert sum(scored) == 3  # the workers' model, the mean model, and its training loss

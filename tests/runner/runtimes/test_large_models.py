@@ -16,8 +16,8 @@ from distsgd.runner.errors import RunFailedError
 from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.problem import Problem
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training.components import assemble
-from distsgd.runner.training.stacks import simulate
 from distsgd.runner.training.train import train
 
 CPU = torch.device("cpu")

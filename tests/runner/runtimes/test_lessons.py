@@ -13,8 +13,8 @@ from harness import SMALL, configure
 from distsgd.runner.config import conf_dir
 from distsgd.runner.runtimes.gradients import Pool
 from distsgd.runner.schema import Config
+from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training.simulation import Simulation
-from distsgd.runner.training.stacks import simulate
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 

@@ -6,9 +6,9 @@ import torch
 from distsgd.core.real import exchange, messages
 from distsgd.core.real.transport import MeanRequest
 from distsgd.core.real.worker import GradientRequest
+from distsgd.runner.launchers import process
 from distsgd.runner.runtimes.virtual import messages as virtual_messages
 from distsgd.runner.runtimes.virtual import reductions, simulator
-from distsgd.runner.training import process
 
 TYPES = (
     *(GradientRequest, MeanRequest, exchange.Exchange, messages.Receipt),

@@ -20,9 +20,9 @@ from distsgd.core.clock import TrainingClock
 from distsgd.core.real.mesh import NO_TIMEOUT, Mesh, new_group
 from distsgd.core.real.messages import Post
 from distsgd.core.real.store import default_store
+from distsgd.runner.launchers.process import describe_error
 from distsgd.runner.runtimes.real import consistent_cut, group
 from distsgd.runner.schema import Config
-from distsgd.runner.training.process import describe_error
 
 CPU = torch.device("cpu")
 

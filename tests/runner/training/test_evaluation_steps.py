@@ -19,7 +19,7 @@ from distsgd.runner.launchers.progress import View
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row
 from distsgd.runner.schema import Config
-from distsgd.runner.training.stacks import simulate
+from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training.train import train
 
 CPU = torch.device("cpu")

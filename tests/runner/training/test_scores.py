@@ -11,7 +11,7 @@ from torch.nn.functional import cross_entropy
 from distsgd.runner import data
 from distsgd.runner.configuration.factories import make_sampler, make_task
 from distsgd.runner.data.scored import Scored, validation_samples
-from distsgd.runner.training.stacks import simulate
+from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training.train import train
 
 CPU = torch.device("cpu")

@@ -13,11 +13,11 @@ from distsgd.runner.errors import UnwritableError
 from distsgd.runner.identity import VIRTUAL_GROUPS
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.schema import Config
+from distsgd.runner.stacks.clock import Clock
+from distsgd.runner.stacks.course import Course
+from distsgd.runner.stacks.records import Record, Timeline
+from distsgd.runner.stacks.training import Training
 from distsgd.runner.training.by_time import Timer
-from distsgd.runner.training.stacked.clock import Clock
-from distsgd.runner.training.stacked.course import Course
-from distsgd.runner.training.stacked.records import Record, Timeline
-from distsgd.runner.training.stacked.training import Training
 
 FLUSH_S = 0.25  # others can follow a run with this delay
 log = logging.getLogger("distsgd")

@@ -22,8 +22,8 @@ from distsgd.runner.runs.files import Row
 from distsgd.runner.runtimes.stacked.rows import NotStackableError, by_rows, has_rows, matrices, vectors
 from distsgd.runner.runtimes.stacked.script import Script, Step
 from distsgd.runner.runtimes.stacked.worker import Plan, StackedWorker, Started
-from distsgd.runner.training.stacked.course import Course, Outcome
-from distsgd.runner.training.stacked.scores import scorer_for
+from distsgd.runner.stacks.course import Course, Outcome
+from distsgd.runner.stacks.scores import scorer_for
 
 LEAST_BUSY = 0.75  # the courses that have ended leave the stack once the others are at most this share of it
 

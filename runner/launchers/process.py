@@ -28,8 +28,8 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import apart
 from distsgd.runner.runtimes.real.group import process_group
 from distsgd.runner.schema import Config
+from distsgd.runner.stacks.engines import simulate_together
 from distsgd.runner.training.elastic import train_elastically
-from distsgd.runner.training.stacks import simulate_together
 from distsgd.runner.training.train import train
 
 AWAITABLES = r"\w*Request|\w*Gradient|Reduction|Composed|Exchange|Receipt|Receive|coroutine"

@@ -23,9 +23,9 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.tracking import tracked
 from distsgd.runner.runtimes.stacked.worker import DifferentRunsError, rate_of, seed_of
 from distsgd.runner.schema import Config
+from distsgd.runner.stacks.course import Course, Run
+from distsgd.runner.stacks.stack import train_stack
 from distsgd.runner.training.simulated_run import simulate_events
-from distsgd.runner.training.stacked.course import Course, Run
-from distsgd.runner.training.stacked.stack import train_stack
 from distsgd.runner.training.task import Task
 
 T = TypeVar("T")

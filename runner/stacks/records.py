@@ -12,8 +12,8 @@ from distsgd.runner.runs.files import Row, RowWriter
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.run import write_summary
 from distsgd.runner.schema import Config
+from distsgd.runner.stacks.course import Course, Outcome
 from distsgd.runner.training.recording import SAMPLE
-from distsgd.runner.training.stacked.course import Course, Outcome
 from distsgd.runner.training.summary import summarise
 
 Blank = tuple[int, str, str]  # a row without its loss and its rate: the worker, and the text before and after them
@@ -27,7 +27,7 @@ class Timeline:
         self.step, self.ranks = 0, np.arange(config.workers)
         self.now = self.end = np.zeros((config.workers, 4))  # they differ if workers settle after their last step
         self.recorded = self.now.copy()
-        self.warm_s = self.now[:, 0] if config.warmup_iterations == 0 else None
+        self.warm_s = self.now[:, 0]
         self.due: list[Blank] = []
 
     def advance(self) -> None:
@@ -72,8 +72,7 @@ class Timeline:
     def totals(self, diverged_at: np.ndarray) -> torch.Tensor:
         """Return what `Recorder.totals` does, for each worker."""
         (end_s, wait_s, sent, _), draws = self.end.T, self.step - self.config.warmup_iterations
-        is_warm = self.warm_s is not None and draws
-        iteration_s = (self.now[:, 0] - self.warm_s) / draws if is_warm else self.now[:, 0] / self.step
+        iteration_s = (self.now[:, 0] - self.warm_s) / draws if draws > 0 else self.now[:, 0] / self.step
         columns = end_s, iteration_s, self.step, end_s - wait_s, wait_s, 0, sent, 0, diverged_at
         return torch.from_numpy(np.stack(np.broadcast_arrays(*columns), 1))
 

@@ -14,8 +14,8 @@ from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.stopping import Progress
 from distsgd.runner.runtimes.stacked.learner import Learner
 from distsgd.runner.schema import Config
+from distsgd.runner.stacks.compression import VirtualCompressor
 from distsgd.runner.training.saving import Weights, save_model
-from distsgd.runner.training.stacked.compression import VirtualCompressor
 from distsgd.runner.training.task import Task
 from distsgd.runner.training.virtual_evaluation import Evaluator
 

@@ -12,9 +12,9 @@ from distsgd.runner.quadratics import StackedSquares
 from distsgd.runner.runs.files import Row, finite
 from distsgd.runner.runtimes.gradients import copied
 from distsgd.runner.stacked_model.model import StackedModel
+from distsgd.runner.stacks.course import Course
 from distsgd.runner.training.evaluation import folded
 from distsgd.runner.training.saving import Weights
-from distsgd.runner.training.stacked.course import Course
 from distsgd.runner.training.task import Task
 from distsgd.runner.training.virtual_evaluation import Snapshot
 

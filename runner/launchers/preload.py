@@ -1,7 +1,5 @@
 """The fork server imports this module once, so that each rank starts with its imports already loaded."""
 
-import distsgd.runner.quadratics
-import distsgd.runner.training.process  # noqa: F401
 from distsgd import models  # noqa: F401
 from distsgd.runner.identity import ledger
 
