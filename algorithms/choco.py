@@ -52,11 +52,6 @@ class Choco(Stepwise):
 
     async def step(self, worker: Worker, s: State) -> None:
         x = worker.descend(s.x, await worker.gradient(s.x))
-        W, i = worker.graph.at(0), worker.rank
-        sent = worker.compressed(x - s.y)
-        received = await worker.exchange(dict.fromkeys(W.outgoing[i], sent), W.incoming[i], like=sent)
-        own = worker.expanded(sent, x)
-        y, mixed = s.y + own, torch.add(s.mixed, own, alpha=W.own[i])
-        for j, payload in received.items():
-            mixed = torch.add(mixed, worker.expanded(payload, x), alpha=W.incoming[i][j])
+        q, mixed = await worker.mix_compressed(x - s.y, worker.graph.at(0), onto=s.mixed)
+        y = s.y + q
         s.x, s.y, s.mixed, s.k = torch.add(x, mixed - y, alpha=self.consensus), y, mixed, s.k + 1

@@ -21,7 +21,6 @@ from typing import ClassVar
 import torch
 from torch import Tensor
 
-from distsgd.algorithms.compression.encoding import swapped
 from distsgd.algorithms.compression.number_types import sum_type, widened
 from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.worker import Layer, Symbols, Vector, Worker
@@ -74,10 +73,9 @@ class DeMo(Stepwise):
 
     async def synchronised(self, worker: Worker, g: Vector, M: Vector | None) -> tuple[Vector, Vector]:
         """Add g to the momentum and exchange its largest components. Return the remainder and their mean."""
-        everyone = worker.everyone.ranks
         if not isinstance(g, Tensor):  # problem=none has no real vectors
             part = g[: math.ceil(2 * self.kept / self.chunk**2 * g.numel())]
-            await swapped(worker, dict.fromkeys(everyone, (part,)))
+            await worker.all_gather((part,))
             return g, g
         g, sent = widened(g), sum_type(g.dtype)
         layers = self.cuts(worker.layers)
@@ -90,9 +88,7 @@ class DeMo(Stepwise):
             numbers.append(chunks.gather(1, largest).flatten())
             places.append(largest.flatten().int())
             chunks.scatter_(1, largest, 0)
-        values, indices = await swapped(
-            worker, dict.fromkeys(everyone, (torch.cat(numbers).to(sent), torch.cat(places)))
-        )
+        values, indices = await worker.all_gather((torch.cat(numbers).to(sent), torch.cat(places)))
         return M, self.back(worker.layers, g, widened(values), indices)
 
     def cuts(self, layers: Sequence[Layer]) -> list[tuple[slice, tuple[int, int, int, int]]]:

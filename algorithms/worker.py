@@ -290,6 +290,12 @@ class Worker(Protocol):
         Both lists are in rank order. The result may end with messages of zeros, which then need answers too.
         """
 
+    def mix_compressed(self, x: Vector, W: Mixing, onto: Vector) -> Awaitable[tuple[Vector, Vector]]:
+        """Send x to the neighbours, `compressed`. Await it for q, which is x as they see it, and for onto + Q W."""
+
+    def all_gather(self, payload: Payload) -> Awaitable[list[Vector]]:
+        """Send some vectors to all workers. Await it for a matrix of each, with one row for each worker."""
+
     def all_reduce(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:
         """Return the mean of x over the group as a new vector. x may be a part of an iterate.
 

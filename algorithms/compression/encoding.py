@@ -199,7 +199,10 @@ class Encoding(Compression):
 
 
 def swap(worker: Worker, messages: Mapping[int, Payload], at_once: bool) -> Swap:
-    """Prepare what `swapped` does. With `at_once`, all messages start now, as one exchange."""
+    """Prepare to send each group member its message. The result is all that this worker gets, as rows in group order.
+
+    The messages go in turns, so that no worker receives two at once. With `at_once`, all start now, as one exchange.
+    """
     ranks, received = [*messages], {worker.rank: messages[worker.rank]}
     place = ranks.index(worker.rank)
     hops = [(ranks[(place + hop) % len(ranks)], ranks[place - hop]) for hop in range(1, len(ranks))]
@@ -213,14 +216,6 @@ def swap(worker: Worker, messages: Mapping[int, Payload], at_once: bool) -> Swap
         return [torch.stack(parts) for parts in zip(*(received[rank] for rank in ranks), strict=True)]
 
     return finish
-
-
-async def swapped(worker: Worker, messages: Mapping[int, Payload]) -> list[Tensor]:
-    """Send each group member its message. Return the received ones and the worker's own, as rows in group order.
-
-    The messages go in turns, so that no worker receives two at once.
-    """
-    return await swap(worker, messages, at_once=False)()
 
 
 def in_blocks(x: Tensor, length: int) -> Tensor:

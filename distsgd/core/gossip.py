@@ -1,4 +1,4 @@
-"""One worker's part in a round of gossip. `algorithms.worker.Worker` documents `mix`, `push` and `swap`."""
+"""One worker's part in a round of gossip. `algorithms.worker.Worker` documents these functions."""
 
 from collections.abc import Generator
 from typing import Any
@@ -77,3 +77,13 @@ def swap(worker: Worker, messages: Payload | list[Payload], W: Mixing) -> Handle
     each = messages if isinstance(messages, list) else [messages] * len(neighbours)
     exchange = worker.exchange(dict(zip(neighbours, each, strict=True)), neighbours, like=each[0] if each else ())
     return then(exchange, lambda received: [*received.values()])
+
+
+async def mix_compressed(worker: Worker, x: Vector, W: Mixing, onto: Vector) -> tuple[Vector, Vector]:
+    i, sent = worker.rank, worker.compressed(x)
+    received = await worker.exchange(dict.fromkeys(W.outgoing[i], sent), W.incoming[i], like=sent)
+    own = worker.expanded(sent, x)
+    mixed = torch.add(onto, own, alpha=W.own[i])
+    for j, payload in received.items():
+        mixed = torch.add(mixed, worker.expanded(payload, x), alpha=W.incoming[i][j])
+    return own, mixed

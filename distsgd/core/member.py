@@ -10,7 +10,7 @@ from typing import Any, ClassVar, Protocol, TypeVar, cast
 
 import torch
 
-from distsgd.algorithms.compression.encoding import Compression, Encoding, Memory, Nothing
+from distsgd.algorithms.compression.encoding import Compression, Encoding, Memory, Nothing, swap
 from distsgd.algorithms.compression.pieces import Change, Kept
 from distsgd.algorithms.topology import Graph, Mixing
 from distsgd.algorithms.worker import Group, Handle, LateStep, Mixed, Payload, Vector, Worker
@@ -325,6 +325,12 @@ class Member(ABC):
 
     def swap(self, messages: Payload | list[Payload], W: Mixing) -> Handle[list[Payload]]:
         return gossip.swap(cast("Worker", self), messages, W)
+
+    def mix_compressed(self, x: Vector, W: Mixing, onto: Vector) -> Awaitable[tuple[Vector, Vector]]:
+        return gossip.mix_compressed(cast("Worker", self), x, W, onto)
+
+    async def all_gather(self, payload: Payload) -> list[Vector]:
+        return await swap(cast("Worker", self), dict.fromkeys(self.everyone.ranks, payload), at_once=False)()
 
     def gather(self, payload: Payload, group: Group) -> Handle[dict[int, Payload]]:
         """Send a payload to all other members now. Await it for everyone's, this worker's included."""

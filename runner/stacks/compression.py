@@ -23,6 +23,11 @@ class VirtualCompressor:
     def gradient(self, g: Tensor, size: int, step: int) -> Tensor:
         return self._of_each(step - 1, lambda worker, i: worker.gradient(g[i].clone(), worker.adjacent(size)))
 
+    def rounded(self, x: Tensor, step: int) -> Tensor:
+        for worker in self.workers:
+            worker.step = step
+        return torch.stack([own.expanded(own.compressed(row), row) for own, row in zip(self.workers, x, strict=True)])
+
     def mean(self, x: Tensor, size: int, since: Tensor | float | None, of: str, step: int) -> Tensor:
         def mean(worker: VirtualWorker, i: int) -> Handle[Tensor]:
             return worker.all_reduce(x[i], worker.adjacent(size), since[i] if isinstance(since, Tensor) else since, of)

@@ -16,6 +16,7 @@ from distsgd.algorithms.compression.sparsification import RandomK, TopK
 from distsgd.algorithms.decoupled_momentum import DeMo
 from distsgd.algorithms.worker import Group
 from distsgd.core.layers import Layer, placed
+from distsgd.core.member import Member
 
 WAYS = {
     "bfloat16": BFloat16(),
@@ -34,7 +35,7 @@ each_way = pytest.mark.parametrize("name", WAYS)
 class Peer:
     """One of two workers. It adds in the type of the message, as gloo does."""
 
-    everyone, progress = Group((0, 1)), 0
+    everyone, progress, all_gather = Group((0, 1)), 0, Member.all_gather
 
     def __init__(self, rank, mail, shapes):
         self.rank, self.mail, self.bytes_sent = rank, mail, 0

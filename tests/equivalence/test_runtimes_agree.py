@@ -13,14 +13,27 @@ from typing import Any
 
 import pytest
 import torch
-from harness import DOUBLE, SMALL, configure, relative, run, run_processes, simulated, simulated_run, trajectories
+from harness import (
+    DOUBLE,
+    ONE_BY_ONE,
+    SMALL,
+    configure,
+    relative,
+    run,
+    run_processes,
+    simulated,
+    simulated_run,
+    trajectories,
+)
 from omegaconf import OmegaConf
 
 from distsgd.core.conf.build import locate
 from distsgd.runner.config import conf_dir
 from distsgd.runner.data.fashion_mnist import DEBIAN
+from distsgd.runner.runtimes.stacked.rows import matrices
 from distsgd.runner.schema import Config
 from distsgd.runner.stacks.engines import simulate
+from distsgd.runner.stacks.training import Training
 from distsgd.runner.training.simulation import Simulation
 from distsgd.runner.training.train import train
 
@@ -107,7 +120,18 @@ def recorded(folder: Path) -> tuple[list[dict[str, Any]], dict[str, Any]]:
     lines = (folder / "evaluations.jsonl").read_text().splitlines()
     evaluations = [{k: v for k, v in json.loads(line).items() if k not in ("time_s", "clock")} for line in lines]
     summary = json.loads((folder / "summary.json").read_text())
-    of_time = {"identity", "launcher", "clock", "cluster", "cost", "failures", "time_as_for", "backend", "settings"}
+    of_time = {
+        "identity",
+        "launcher",
+        "clock",
+        "cluster",
+        "cost",
+        "failures",
+        "time_as_for",
+        "backend",
+        "settings",
+        "engine",
+    }
     return evaluations, {k: v for k, v in summary.items() if k not in of_time and not k.endswith(("_s", "_s_per_gpu"))}
 
 
@@ -143,7 +167,7 @@ def test_evaluations_and_bytes_sent_are_the_same(tmp_path, run):
     virtual.mkdir()
     config = configure(*overrides)
     run_processes(train_in, config.ranks, config, str(real))
-    simulate(configure(*overrides, "launcher=simulated"), virtual, torch.device("cpu"))
+    simulate(configure(*overrides, *ONE_BY_ONE), virtual, torch.device("cpu"))
     assert recorded(real) == recorded(virtual)
     assert (recorded(real)[1]["top1_centre"] is not None) == (config["evaluated_model"] == "centre")
 
@@ -220,3 +244,26 @@ def test_every_synchronous_method_agrees(method, shape):
         worker.breakdown.bytes_sent for worker in simulation.cluster.workers for _ in range(simulation.gpus_per_worker)
     ]
     assert sent == [worker["bytes_sent"] for worker in workers]
+
+
+UNSTACKED = {"lsgd", "split_local_sgd"}  # their messages depend on the losses, or on the rank
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shape", ["4x1", "2x2"])
+@pytest.mark.parametrize("method", SYNCHRONOUS)
+def test_every_stacked_method_agrees(method, shape, tmp_path, monkeypatch):
+    config, iterates, after_step = shaped(method, shape) | virtual(), [], Training._after_step
+    config["problem"]["batched"] = "auto"
+
+    def watched(training, x):
+        iterates.append(matrices(x, config.workers).repeat_interleave(config.gpus_per_worker, 0))
+        after_step(training, x)
+
+    monkeypatch.setattr(Training, "_after_step", watched)
+    simulate(config, tmp_path, torch.device("cpu"))
+    engine = json.loads((tmp_path / "summary.json").read_text())["engine"]
+    assert engine == ("events" if method in UNSTACKED else "stacked")
+    if engine == "stacked":
+        real = torch.stack([worker[SYNCHRONOUS.index(method)]["iterates"] for worker in on_processes(shape)])
+        assert relative(torch.stack(iterates, 1), real) <= 1e-9

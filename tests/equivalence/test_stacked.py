@@ -23,7 +23,8 @@ SMALL = f"{BASE} model.hidden=[8]"
 METHODS = [
     *("allreduce", "local_sgd", "sasgd", "dpsgd", "sgp", "d2", "gradient_tracking", "qg_dsgdm", "gossip_pga"),
     *("slowmo", "bmuf", "diloco", "eager_diloco", "easgd_sync", "slowmo_sgp", "muloco", "noloco", "sparta"),
-    *("streaming_diloco", "step_ahead", "error_reset", "sparseloco"),
+    *("streaming_diloco", "step_ahead", "error_reset", "sparseloco", "choco", "decoupled_momentum"),
+    "choco compression=none",
     "qsr algorithm.period=2 algorithm.growth=0.15 schedule=cosine",
     "relaysgd topology=chain",
     "relaysgd topology=tree nodes=7 batch_size=20",
@@ -43,6 +44,7 @@ METHODS = [
 COMPRESSED = [
     *(f"allreduce compression={each}" for each in ("int8", "power_sgd", "random_k", "top_k")),
     *(f"{each} compression=int4" for each in ("diloco", "streaming_diloco", "eager_diloco")),
+    *(f"choco compression={each}" for each in ("int4", "random_k")),
     "step_ahead compression=int8 compression.feedback=false",
     "local_sgd compression=sign cost=resnet50_v100 cost.compress_on=gpu nodes=2 gpus_per_node=2",
 ]

@@ -124,6 +124,10 @@ async def replay(
                     _, _, handle = worker.push(blank(layout), 1.0, mixings[number])
                 case "swap", layouts, number:
                     handle = worker.swap(tuple(map(blank, layouts)), mixings[number])
+                case "mix_compressed", layout, number:
+                    handle = worker.mix_compressed(blank(layout), mixings[number], blank(layout))
+                case "all_gather", layouts:
+                    handle = worker.all_gather(tuple(map(blank, layouts)))
                 case _:  # it only tells steps apart
                     continue
             handles[started] = handle

@@ -266,6 +266,11 @@ class StackedWorker:
 
     average = all_reduce
 
+    @on_matrices
+    def all_gather(self, payload: tuple[Tensor, ...]) -> Started:
+        every = [x.unflatten(0, (-1, self.size)).repeat_interleave(self.size, 0) for x in payload]
+        return self._start(("all_gather", tuple(map(layout_of, payload))), "value", every)
+
     def _mean(self, x: Tensor, group: Group, since: Any, of: str) -> tuple[tuple[Any, ...], Tensor]:
         size = self._size_of(group)
         call = "mean", layout_of(x), size, None if since is None else layout_of(since), of
@@ -316,6 +321,12 @@ class StackedWorker:
         parts, number = x if isinstance(x, tuple) else (x,), self.script.number_of(W)
         call = "mix", tuple(map(layout_of, parts)), number, in_turns
         return self._start(call, "mix", x, number, reads=parts)
+
+    @on_matrices
+    def mix_compressed(self, x: Tensor, W: Mixing, onto: Tensor) -> Started:
+        number = self.script.number_of(W)
+        q = self._compressed(lambda own, rows: own.rounded(x[rows], self.progress)) if self.needs_since else x
+        return self._start(("mix_compressed", layout_of(x), number), "value", (q, self._gossip(number).mixed(q) + onto))
 
     @on_matrices
     def push(self, x: Tensor, w: Any, P: Mixing) -> tuple[Tensor, Any, Started]:
