@@ -36,7 +36,7 @@ class DPSGD(Stepwise):
     period: int = field(default=1, kw_only=True)
 
     topology: ClassVar[Literal["doubly_stochastic"]] = "doubly_stochastic"
-    gossips = True
+    gossips = only_descends = True
     cycle = 1
 
     def __post_init__(self) -> None:

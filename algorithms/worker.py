@@ -381,6 +381,7 @@ class Algorithm(Protocol):
     For GPUs and for `distsgd.DistributedOptimizer`. Subclasses do not inherit it:
         steps_in_place: it only passes each gradient to `descend`, and never reads the old x afterwards. The optimizer
             then works on the model directly, which saves two copies per step.
+        only_descends: only the first half of that holds. A stack of workers then needs no matrix of gradients.
         reuses_memory: it also never reads a vector that it has given up, and it computes with `stored` ones only in
             `update`. Real processes then work in place, and can `offload`. It needs a `Stepwise` method.
         replays: it is a `Blocks` method whose `outer` depends on nothing that differs between workers, such as the

@@ -57,7 +57,7 @@ with IPRoute() as network:
 
 def replay(typed: Sequence[str], absences: Sequence[Sequence[int]]) -> dict[str, Any]:
     """Return the summary of a simulated run in which the workers miss the steps that absences.json lists."""
-    config = configure(*typed, "launcher=simulated")
+    config = configure(*typed, "launcher=simulated", "problem.batched=false")
     lag = config.algorithm["period"] if "eager" in config.algorithm else config.algorithm.get("overlap", 0)
 
     class Replayed(Attendance):

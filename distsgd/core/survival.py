@@ -24,6 +24,11 @@ def steps_in_place(algorithm: Any) -> bool:
     return all(vars(type(part)).get("steps_in_place") for part in methods_in(algorithm))
 
 
+def only_descends(algorithm: Any) -> bool:
+    """Return whether each of them declares that, or `steps_in_place`, which implies it."""
+    return all(any(map(vars(type(part)).get, ("only_descends", "steps_in_place"))) for part in methods_in(algorithm))
+
+
 def reuses_memory(algorithm: Any) -> bool:
     """Return whether they all also declare `reuses_memory` in their own class."""
     return steps_in_place(algorithm) and all(vars(type(part)).get("reuses_memory") for part in methods_in(algorithm))

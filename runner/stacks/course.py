@@ -15,6 +15,7 @@ from distsgd.runner.runs.stopping import Progress
 from distsgd.runner.runtimes.stacked.learner import Learner
 from distsgd.runner.schema import Config
 from distsgd.runner.stacks.compression import VirtualCompressor
+from distsgd.runner.training.lessons import Lesson
 from distsgd.runner.training.saving import Weights, save_model
 from distsgd.runner.training.task import Task
 from distsgd.runner.training.virtual_evaluation import Evaluator
@@ -34,10 +35,13 @@ class Outcome:
 
 
 class Course(Learner):
-    def __init__(self, runs: Sequence[Run], task: Task, rows: int) -> None:
+    """With a `lesson`, the method still runs, but only for its script."""
+
+    def __init__(self, runs: Sequence[Run], task: Task, rows: int, lesson: Lesson | None) -> None:
         config = task.config
         super().__init__(config, task.replicas, task.make_batches(), make_span(config, task.per_epoch), rows)
-        self.runs, self.task = runs, task
+        self.runs, self.task, self.lesson = runs, task, lesson
+        self.known_loss = lesson.loss if lesson else None
         self.compressor = VirtualCompressor(task) if config.compression else None
         self.progress, self.has_ended = Progress(), False
         self.outcomes = deque[Outcome]()  # those that are not recorded yet

@@ -7,7 +7,7 @@ run that cannot be stacked gets the event engine, which also reports a method's 
 import json
 import math
 import shutil
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import TypeVar
@@ -25,6 +25,7 @@ from distsgd.runner.runtimes.stacked.worker import DifferentRunsError, rate_of, 
 from distsgd.runner.schema import Config
 from distsgd.runner.stacks.course import Course, Run
 from distsgd.runner.stacks.stack import train_stack
+from distsgd.runner.training import lessons
 from distsgd.runner.training.simulated_run import simulate_events
 from distsgd.runner.training.task import Task
 
@@ -91,21 +92,29 @@ def simulate_together(runs: Sequence[Run], device: torch.device) -> None:
             return
         most = max(1, STACK_BYTES // (config.workers * first.replicas.problem.nbytes)) if first.stacked_model else 1
         resumed = [run for run in runs if checkpoints.newest(run[1])]
-        courses = _grouped((run for run in runs if run not in resumed), lambda run: (seed_of(run[0]), rate_of(run[0])))
-        for stack in (*([[run]] for run in resumed), *(courses[at : at + most] for at in range(0, len(courses), most))):
-            _train(stack, first, device)
+        for run in resumed:
+            _train([[run]], first, device, {})
+        known = {run[1]: found for run in runs if run not in resumed and (found := lessons.find(*run, "stacked"))}
+        for alike in _grouped((run for run in runs if run not in resumed), lambda run: run[1] in known):
+            courses = _grouped(alike, lambda run: (seed_of(run[0]), rate_of(run[0])))
+            for at in range(0, len(courses), most):
+                _train(courses[at : at + most], first, device, known)
 
 
-def _train(stack: list[list[Run]], first: Task, device: torch.device) -> None:
+def _train(stack: list[list[Run]], first: Task, device: torch.device, known: Mapping[Path, lessons.Lesson]) -> None:
     """Train lists of runs that have the same numbers. `first` has the data and the stacked model for all."""
-    model = first.stacked_model
-    rows = max(1, model.rows // first.config.gpus_per_worker) if model else 1
+    model, config = first.stacked_model, first.config
+    rows = max(1, model.rows // config.gpus_per_worker) if model else 1
+    if stack[0][0][1] in known:
+        model, rows = None, config.workers
     try:
         with ExitStack() as threads:
-            tasks = [Task(config, device, like=first) for (config, _), *_ in stack]
-            for task in tasks:
+            courses = []
+            for runs in stack:
+                task = Task(runs[0][0], device, like=first)
                 threads.enter_context(closing(task.replicas))
-            train_stack([Course(*each, rows) for each in zip(stack, tasks, strict=True)], model)
+                courses.append(Course(runs, task, rows, known.get(runs[0][1])))
+            train_stack(courses, model)
     except Exception as error:
         setting = error.setting if isinstance(error, DifferentRunsError) else id
         reason = f"{type(error).__name__}: {error}"
@@ -114,7 +123,7 @@ def _train(stack: list[list[Run]], first: Task, device: torch.device) -> None:
     left = [runs for runs in stack if RunFolder(runs[0][1]).summary() is None]
     if len(stack) > 1:
         for fewer in _grouped(left, lambda runs: setting(runs[0][0])):
-            _train(fewer, first, device)
+            _train(fewer, first, device, known)
         return
     print(f"distsgd: this run has the event engine, because it could not be stacked ({reason})")
     for run in left[0] if left else ():

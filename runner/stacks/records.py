@@ -13,6 +13,7 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.run import write_summary
 from distsgd.runner.schema import Config
 from distsgd.runner.stacks.course import Course, Outcome
+from distsgd.runner.training import lessons
 from distsgd.runner.training.recording import SAMPLE
 from distsgd.runner.training.summary import summarise
 
@@ -125,6 +126,8 @@ class Record:
         final = scores | {key: ending[key] for key in ("stopped_at",) if key in ending}
         final |= {"batch_norm": self.config.batch_norm if self.course.replicas.buffers else None, "engine": "stacked"}
         write_summary(self.folder, summarise(self.config, totals, final, self.timeline.per_epoch, ending["staleness"]))
+        if not self.course.lesson:
+            lessons.keep(self.config, self.folder, "stacked")
 
     def save(self) -> Row:
         """Write all that is pending. Readers must see the rows of a step before its evaluation."""

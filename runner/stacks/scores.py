@@ -24,8 +24,10 @@ Scorer = Callable[[Sequence[Course], Tensor, Tensor | None, bool], list[Row]]
 """Takes some courses, their iterates (runs, n, d) and centres (runs, d), and whether this is their last evaluation."""
 
 
-def scorer_for(task: Task, model: StackedModel | StackedSquares | None) -> Scorer:
-    return _one_by_one if model is None or task.replicas.buffers else _Together(task, model)
+def scorer_for(first: Course, model: StackedModel | StackedSquares | None) -> Scorer:
+    if first.lesson:
+        return lambda courses, *_: [next(each.lesson.remaining) for each in courses if each.lesson]
+    return _one_by_one if model is None or first.replicas.buffers else _Together(first.task, model)
 
 
 def _one_by_one(courses: Sequence[Course], xs: Tensor, centres: Tensor | None, last: bool) -> list[Row]:

@@ -11,7 +11,7 @@ from torch.utils._pytree import tree_leaves, tree_map_only
 from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.worker import Worker
 from distsgd.core.serialization import decode, encode, instances_in
-from distsgd.core.survival import steps_in_place
+from distsgd.core.survival import only_descends, steps_in_place
 from distsgd.runner import config as configs
 from distsgd.runner.cluster import make
 from distsgd.runner.configuration.factories import make_algorithm
@@ -34,10 +34,11 @@ class Training:
     def __init__(self, courses: Sequence[Course], model: Any, saved: dict[str, Any] | None = None) -> None:
         task = courses[0].task
         config, per_epoch = task.config, task.per_epoch
-        self.algorithm, self.script, self.scorer = make_algorithm(config), Script(), scorer_for(task, model)
+        self.algorithm, self.script, self.scorer = make_algorithm(config), Script(), scorer_for(courses[0], model)
         graph = make_graph(config, self.algorithm, config.workers, per_epoch)
         length = per_epoch, configs.iterations(config, per_epoch)
-        self.plan = Plan(make.workers_per_node(config), *length, graph, model, steps_in_place(self.algorithm))
+        uses = steps_in_place(self.algorithm), only_descends(self.algorithm)
+        self.plan = Plan(make.workers_per_node(config), *length, graph, model, *uses)
         self.evaluated = EvaluationSteps.of(config.evaluation.every, per_epoch, config.epochs)
         self.has_ended = False
         self._final: tuple[Tensor, Tensor | None] | None = None
@@ -163,6 +164,8 @@ class Training:
 
     def save(self, course: Course) -> dict[str, Any] | None:
         """Return all that a course needs to go on by itself, or None if that cannot be saved."""
-        if course.has_ended or self._final or not (method := self._method([self.courses.index(course)])):
+        if course.has_ended or course.lesson or self._final:
+            return None
+        if not (method := self._method([self.courses.index(course)])):
             return None
         return {"method": method, "course": course.save(), "script": self.script.save()}

@@ -34,20 +34,23 @@ class Lesson(NoGradients):
     def __init__(self, rows: Sequence[Row], evaluations: Sequence[Row], gpus_per_worker: int = 1) -> None:
         self.losses = {(row["worker"], row["step"]): row["loss"] for row in rows}
         self.scores = [{key: value for key, value in row.items() if key not in POSITION} for row in evaluations]
-        self._remaining, self.gpus_per_worker = iter(self.scores), gpus_per_worker
+        self.remaining, self.gpus_per_worker = iter(self.scores), gpus_per_worker
+
+    def loss(self, worker: int, draw: int) -> float:
+        recorded = self.losses.get((worker, draw + 1))
+        return math.nan if recorded is None else recorded
 
     def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int) -> Work:
-        recorded = self.losses.get((ranks[0] // self.gpus_per_worker, draw + 1))
-        loss = x.new_tensor(math.nan if recorded is None else recorded)
+        loss = x.new_tensor(self.loss(ranks[0] // self.gpus_per_worker, draw))
         gradients = [loss] * len(ranks), [torch.zeros_like(x) for _ in ranks]
         return SimpleNamespace(result=lambda: gradients)
 
     def evaluate(self, workers: Snapshots, server_shards: list[Vector], last: bool) -> Row:
         sent = self.gpus_per_worker * sum(snapshot.bytes_sent for snapshot in workers.values()) / len(workers)
-        return next(self._remaining) | {"bytes_sent": round(sent)}
+        return next(self.remaining) | {"bytes_sent": round(sent)}
 
 
-def key_of(config: Config, folder: Path) -> str | None:
+def key_of(config: Config, folder: Path, engine: str) -> str | None:
     """Hash what determines a run's numbers. Return None if they cannot be shared."""
     if not is_predictable(config):
         return None
@@ -56,24 +59,24 @@ def key_of(config: Config, folder: Path) -> str | None:
         return None
     versions = {key: value for key, value in environment.items() if key not in ("dirty", "command", "working_folder")}
     settings = {key: value for key, value in content(config).items() if key not in VIRTUAL_GROUPS}
-    text = json.dumps([settings, versions, config.record_every], sort_keys=True)
+    text = json.dumps([settings, versions, config.record_every, engine], sort_keys=True)
     return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
-def _index_file(config: Config, folder: Path) -> Path | None:
+def _index_file(config: Config, folder: Path, engine: str) -> Path | None:
     """Return the file that points to a run with the same numbers."""
-    key = key_of(config, folder)
+    key = key_of(config, folder, engine)
     return Path(config.results_dir).expanduser() / ".learnt" / key if key else None
 
 
-def keep(config: Config, folder: Path) -> None:
+def keep(config: Config, folder: Path, engine: str) -> None:
     """Offer a finished run for reuse."""
     summary = RunFolder(folder).summary()
     if (
         summary
         and summary["diverged_at"] is None
         and "stopped_at" not in summary
-        and (index := _index_file(config, folder))
+        and (index := _index_file(config, folder, engine))
     ):
         with contextlib.suppress(OSError):  # reuse only saves time, and the folder may belong to another user
             index.parent.mkdir(exist_ok=True)
@@ -90,11 +93,12 @@ def _checksum(index: Path, records: list[bytes]) -> str:
     return hashlib.sha256(b"\0".join([index.name.encode(), *records])).hexdigest()
 
 
-def find(config: Config, folder: Path) -> Lesson | None:
+def find(config: Config, folder: Path, engine: str) -> Lesson | None:
     """Load an undamaged run with the same numbers, if there is one, and name it in this run's environment.json."""
-    if config.rerun or (index := _index_file(config, folder)) is None:
+    if config.rerun or config.save_model:  # a lesson has no weights
         return None
-    offer = read_json(index) or {}
+    if (index := _index_file(config, folder, engine)) is None or not (offer := read_json(index)):
+        return None
     other = index.parent.parent / str(offer.get("folder"))
     try:
         records = _records(other)

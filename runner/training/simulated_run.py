@@ -33,9 +33,10 @@ def simulate_events(config: Config, folder: Path, task: Task | None) -> None:
 
 def _write_simulated(config: Config, folder: Path, simulation: Simulation) -> None:
     workers, replicas = simulation.cluster.workers, simulation.replicas
-    lesson = lessons.find(config, folder) if replicas and not config.save_model else None  # a lesson has no weights
-    if lesson is not None:
-        simulation.learn_from(lesson)
+    lesson = lessons.find(config, folder, "events") if replicas else None
+    batched = None if lesson or not replicas else _batched(simulation.task)
+    if source := lesson or batched:
+        simulation.learn_from(source)
     with closing(simulation), closing(Journal(folder, 0)) as journal:
         recorders = [Recorder(journal, config, worker, simulation.per_epoch, "virtual") for worker in workers]
         if replicas is None:
@@ -55,9 +56,15 @@ def _write_simulated(config: Config, folder: Path, simulation: Simulation) -> No
     missed = workers[0].missed.summary(len(workers)) | {"time_lost_s": None} if goes_on else None
     summary = summarise(config, totals, final, simulation.per_epoch, simulation.staleness, missed=missed)
     write_summary(folder, summary)
-    is_rounded_by_time = isinstance(simulation.source, Batched) and not simulation.source.model.is_rowwise_exact
+    is_rounded_by_time = batched and not batched.model.is_rowwise_exact
     if replicas and lesson is None and not (simulation.cluster.was_watched or is_rounded_by_time):
-        lessons.keep(config, folder)
+        lessons.keep(config, folder, "events")
+
+
+def _batched(task: Task) -> Batched | None:
+    model = task.stacked_model
+    shares_passes = model is not None and model.is_per_sample and not task.replicas.buffers
+    return Batched(task.replicas, task.make_batches(), model) if shares_passes else None
 
 
 def _write_extrapolated(config: Config, folder: Path, pace: repetition.Pace) -> None:

@@ -21,7 +21,7 @@ from distsgd.runner.errors import RunFailedError
 from distsgd.runner.machine.memory import seldom_collecting
 from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.runtimes.attendance import Attendance
-from distsgd.runner.runtimes.gradients import Batched, Echo, NoGradients, Pool, Replicas, Source
+from distsgd.runner.runtimes.gradients import Echo, NoGradients, Pool, Replicas, Source
 from distsgd.runner.runtimes.virtual.failure_injection import Mishaps
 from distsgd.runner.runtimes.virtual.messages import LocalBatchQueue
 from distsgd.runner.runtimes.virtual.simulator import Cluster, VirtualWorker
@@ -60,9 +60,7 @@ class Simulation:
         self.source: Source = NoGradients() if config.timing_only else Echo()
         if like is None and not config.timing_only:
             self.task = like = task or Task(config, device)
-            self.replicas, batches, model = like.replicas, like.make_batches(), like.stacked_model
-            shares_passes = model is not None and model.is_per_sample and not like.replicas.buffers
-            self.source = Batched(like.replicas, batches, model) if shares_passes else Pool(like.replicas, batches)
+            self.replicas, self.source = like.replicas, Pool(like.replicas, like.make_batches())
         self.per_epoch = make.iterations_per_epoch(config) if like is None else like.per_epoch
         problem = None if like is None else like.replicas.problem
         compression, cost = make_compression(config, self.algorithm), make.cost(config)

@@ -137,12 +137,7 @@ VIRTUAL = {
         "evaluation.every",
         "nothing to evaluate",
     ],
-    "launcher=simulated problem.batched=true problem.compile=true": ["problem.batched=true", "problem.compile"],
-    "launcher=simulated problem.batched=true problem.accumulate=2": ["problem.batched=true", "problem.accumulate"],
     "problem.accumulate=3": ["problem.accumulate=3", "batch_size=32 does not divide"],
-    "launcher=simulated problem.batched=true dataset=synthetic model=resnet20": [
-        *("problem.batched=true", "model=resnet20", "BatchNorm", "lenet")
-    ],
     "problem.batched=true": ["problem.batched=true", "launcher=simulated"],
     "problem=none": ["problem=none", "launcher=simulated"],
     "cluster=10gbe": ["cluster=10gbe", "launcher=simulated", "leave it out"],

@@ -10,7 +10,6 @@ from refusals import refused
 
 from distsgd import models
 from distsgd.runner.config import conf_dir
-from distsgd.runner.problem import Problem
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 
@@ -91,17 +90,6 @@ def test_no_token_sees_a_later_one():
     with torch.no_grad():
         assert torch.equal(model(tokens)[0, :9], model(changed)[0, :9])
         assert not torch.equal(model(tokens)[0, 9], model(changed)[0, 9])
-
-
-def test_batched_gradients_equal_separate_ones():
-    problem = Problem(models.gpt((8,), 50, layers=1, heads=2, width=16), dtype=torch.float64)
-    xs = problem.initial() + torch.tensor([[0.0], [0.01], [0.02]])
-    tokens = torch.randint(50, (3, 4, 9), generator=torch.Generator().manual_seed(0))
-    losses = problem.gradients(xs, tokens[..., :-1], tokens[..., 1:], gradients := torch.empty_like(xs))
-    for x, each, loss, gradient in zip(xs, tokens, losses, gradients, strict=True):
-        alone = problem.gradient(x, (each[:, :-1], each[:, 1:]))
-        assert torch.allclose(alone[0], loss, rtol=1e-12)
-        assert torch.allclose(alone[1], gradient, rtol=1e-9, atol=1e-14)
 
 
 def test_an_untrained_model_predicts_at_chance_level():

@@ -184,7 +184,6 @@ def test_flops_follow_the_usual_formula_for_a_gpt():
         "precision=float16",
         "precision=float32 problem.autocast=bfloat16",
         "precision=bfloat16 problem.dtype=float64",
-        "precision=bfloat16 launcher=simulated problem.batched=true",
         f"precision=bfloat16 {' '.join(IMAGES)} model=test_precision:UsingNumPy",
     ],
 )

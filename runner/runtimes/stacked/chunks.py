@@ -71,6 +71,10 @@ class Chunk:
     def gradients(self, x: Tensor, draw: int, out: Tensor, scale: Tensor | None = None) -> Tensor:
         """Return the losses. Write the gradients to `out`, or with `scale` add a multiple of each."""
         keys = _Keys(self.processes, draw)
+        if known := self.learner.known_loss:
+            if scale is None:
+                out.zero_()
+            return x.new_tensor([known(worker, draw) for _, worker, _ in self.processes[:: self.lanes]])
         if self.model is None:
             losses, g = self._one_by_one(x, keys)
         elif self.lanes == 1 or self.model.is_per_sample:  # then a worker's processes can join their batches

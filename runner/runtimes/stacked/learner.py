@@ -1,6 +1,6 @@
 """What one run of a stack has of its own: its batches, its optimizers and its model's buffers."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
 import torch
@@ -30,6 +30,7 @@ class Learner:
     """Its workers are cut into `pieces` of at most `rows`. That depends on no other run, so the bits do not either."""
 
     compressor: Compressor | None = None
+    known_loss: Callable[[int, int], float] | None = None  # by worker and draw. If it is set, the gradients are 0
 
     def __init__(self, config: Config, replicas: Replicas, batches: Sequence[Batches], span: Span, rows: int) -> None:
         self.config, self.replicas, self.batches = config, replicas, batches

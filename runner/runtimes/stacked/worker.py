@@ -81,6 +81,7 @@ class Plan:
     graph: Graph | None
     model: Model | None
     in_place: bool
+    defers: bool  # the method passes each gradient straight to `descend`
 
 
 class StackedWorker:
@@ -217,7 +218,7 @@ class StackedWorker:
                 optimizer.go_to(self.progress)
         self._deferred = Deferred(x, self.progress, version(x))
         self.progress, self.rate_taken = self.progress + 1, self.learners[0].lr
-        if size is None and self.plan.in_place:
+        if size is None and self.plan.defers:
             return self._deferred
         g = self.steps.gradient(self._deferred)
         if size is not None and self.needs_since:

@@ -88,9 +88,9 @@ def test_compressed_means_whose_steps_never_repeat_are_soon_timed(monkeypatch):
     steps = []
     of_all = Simulation.__init__
 
-    def counted(simulation, config, device, many=None, sizes=None):
+    def counted(simulation, config, device, many=None):
         steps.append(many)
-        of_all(simulation, config, device, many, sizes)
+        of_all(simulation, config, device, many)
 
     monkeypatch.setattr(Simulation, "__init__", counted)
     way = asked("eager_diloco", 100, "compression=int8")

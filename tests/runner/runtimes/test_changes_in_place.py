@@ -25,7 +25,7 @@ from distsgd.runner.training.simulation import Simulation
 
 CPU = torch.device("cpu")
 SYNCHRONOUS = ["InPlace", "MeanGradient", "MeanModel", "Neighbours", "Overlapped", "BeforeItIsRead", "Resent"]
-VIRTUAL = ("launcher=simulated", "cluster=laptop")
+VIRTUAL = ("launcher=simulated", "cluster=laptop", "problem.batched=false")
 
 
 @cache

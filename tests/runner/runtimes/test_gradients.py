@@ -162,15 +162,6 @@ def test_batched_gradients_are_deterministic(replicas):
 RUN = ("launcher=simulated", *SMALL, *DOUBLE, "nodes=4", "gpus_per_node=2", "steps=10", "algorithm=sgp")
 
 
-def test_a_batched_run_agrees_with_a_plain_one():
-    plain, batched = play(configure(*RUN, "problem.batched=false")), play(configure(*RUN, "problem.batched=true"))
-    again = play(configure(*RUN, "problem.batched=true"))
-    assert plain.times == batched.times
-    for a, b, c in zip(plain.iterates, batched.iterates, again.iterates, strict=True):
-        assert torch.linalg.vector_norm(a[-1] - b[-1]) <= 1e-9 * torch.linalg.vector_norm(a[-1])
-        assert torch.equal(torch.stack(b), torch.stack(c))
-
-
 @pytest.mark.parametrize("algorithm", ["sgp", "easgd"])
 def test_a_batched_run_is_evaluated_as_a_plain_one(algorithm, tmp_path):
     found = []
@@ -215,10 +206,10 @@ AS_IN_FILE = (
 """These undo the overrides of `timing`."""
 
 
-@pytest.mark.parametrize("batched", ["auto", "false"])
-def test_equal_models_are_scored_once(batched, tmp_path, monkeypatch):
+@pytest.mark.parametrize("more", ["cluster=10gbe", "cluster.inter.loss=0.01"], ids=["stacked", "events"])
+def test_equal_models_are_scored_once(more, tmp_path, monkeypatch):
     scored, evaluate, scores = [], Problem.evaluate, StackedModel.scores
-    line = "launcher=simulated", "nodes=16", "gpus_per_node=1", "algorithm=local_sgd", f"problem.batched={batched}"
+    line = "launcher=simulated", "nodes=16", "gpus_per_node=1", "algorithm=local_sgd", more
     config = configure(*line, "steps=3")
     monkeypatch.setattr(stacked, "_compare", lambda *_: None)
     monkeypatch.setattr(Problem, "evaluate", lambda *given: scored.append(1) or evaluate(*given))

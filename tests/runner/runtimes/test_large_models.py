@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 import torch
-from harness import SMALL, configure, run_processes, trajectory
+from harness import ONE_BY_ONE, SMALL, configure, run_processes, trajectory
 
 from distsgd.core.survival import steps_in_place
 from distsgd.runner import pieces
@@ -98,7 +98,7 @@ def train_as_if_large(config, folder):
 @pytest.mark.multiproc
 def test_evaluations_in_pieces_agree_with_the_simulator_and_with_whole_vectors(tmp_path):
     typed = "algorithm=diloco algorithm.period=4 evaluation.every=0.04"
-    virtual = configure(*TASK, *typed.split(), "launcher=simulated", "cluster=laptop", "gpus_per_node=1")
+    virtual = configure(*TASK, *typed.split(), *ONE_BY_ONE, "cluster=laptop", "gpus_per_node=1")
     for name in "abc":
         (tmp_path / name).mkdir()
     run_processes(train_as_if_large, 2, real(typed), str(tmp_path / "a"))

@@ -11,7 +11,7 @@ import torch
 from harness import SMALL, configure
 
 from distsgd.runner.config import conf_dir
-from distsgd.runner.runtimes.gradients import Pool
+from distsgd.runner.data.dataset import InMemory
 from distsgd.runner.schema import Config
 from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training.simulation import Simulation
@@ -42,15 +42,15 @@ REUSED = {
 
 @pytest.fixture(autouse=True)
 def computed(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """Record the number of gradients in each call to the pool."""
+    """Record the batches after the first epoch. An earlier one may only serve to try the model."""
     found: list[int] = []
-    compute = Pool._compute
+    train_batch = InMemory.train_batch
 
-    def noted(self: Pool, every: list[object]) -> None:
-        found.append(len(every))
-        compute(self, every)  # type: ignore[arg-type]
+    def noted(dataset, indices, *, seed, epoch):
+        found.extend([len(indices)] * epoch)
+        return train_batch(dataset, indices, seed=seed, epoch=epoch)
 
-    monkeypatch.setattr(Pool, "_compute", noted)
+    monkeypatch.setattr(InMemory, "train_batch", noted)
     return found
 
 
@@ -63,13 +63,14 @@ def run(folder: Path, config: Config, dirty: bool = False) -> dict[str, str]:
 
 
 @pytest.mark.slow_after_first
+@pytest.mark.parametrize("batched", ["auto", "false"])
 @pytest.mark.parametrize(
     ("name", "gpus"), [*((name, 1) for name in METHODS), ("allreduce", 2), ("sgp", 2), ("hier_avg", 2), ("diloco", 2)]
 )
 def test_reusing_training_from_another_cluster_gives_the_same_run(
-    name: str, gpus: int, tmp_path: Path, computed: list[int]
+    name: str, gpus: int, batched: str, tmp_path: Path, computed: list[int]
 ) -> None:
-    typed = (*TASK, *METHODS[name], f"gpus_per_node={gpus}")
+    typed = (*TASK, *METHODS[name], f"gpus_per_node={gpus}", f"problem.batched={batched}")
     fast, slow = configure(*typed), configure(*typed, *SLOW)
     first = run(tmp_path / "here/fast", fast)
     trained = run(tmp_path / "elsewhere/slow", slow)

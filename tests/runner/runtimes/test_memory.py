@@ -63,8 +63,6 @@ def test_a_vector_that_was_changed_in_place_is_read_again(how):
 def test_what_cannot_work_is_refused():
     with refused("model._target_", mentions="bias"):
         configure(*moving("anew"))
-    with refused("problem.batched"):
-        configure(*moving("set"), "launcher=simulated", "gpus_per_node=1", "problem.batched=true")
 
 
 def vectors_left_of_the_checkpoint(config, folder):

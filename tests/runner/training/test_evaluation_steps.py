@@ -88,7 +88,7 @@ def without(row: Row, *keys: str) -> Row:
 
 @pytest.mark.multiproc
 def test_both_runtimes_find_the_same_between_the_ends_of_epochs() -> None:
-    double = (*METHODS["sgp"], "problem.dtype=float64", "evaluation.every=0.5")
+    double = (*METHODS["sgp"], "problem.dtype=float64", "evaluation.every=0.5", "problem.batched=false")
     real, virtual = (evaluations(*double, f"launcher={kind}") for kind in ("local", "simulated"))
     own = ("clock", "time_s")
     assert [without(row, *own) for row in real] == [without(row, *own) for row in virtual]

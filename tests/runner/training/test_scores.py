@@ -11,6 +11,7 @@ from torch.nn.functional import cross_entropy
 from distsgd.runner import data
 from distsgd.runner.configuration.factories import make_sampler, make_task
 from distsgd.runner.data.scored import Scored, validation_samples
+from distsgd.runner.stacked_model.model import stacked_model
 from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training.train import train
 
@@ -84,7 +85,8 @@ def test_label_smoothing_gives_the_gradient_of_torch():
     expected = cross_entropy(problem.model(images), labels, label_smoothing=0.2)
     assert torch.equal(loss, expected)
     assert torch.equal(gradient, problem.flatten(torch.autograd.grad(expected, problem.parameters)))
-    problem.gradients(problem.x0[None], images[None], labels[None], stacked := torch.empty_like(gradient)[None])
+    model, stacked = stacked_model(problem, (images, labels)), torch.empty_like(gradient)[None]
+    model.gradients(problem.x0[None], images[None], labels[None], stacked, buffers={}, keys=())
     assert torch.allclose(stacked[0], gradient, atol=1e-6)
 
 
@@ -98,7 +100,7 @@ def test_real_processes_score_and_stop_as_the_simulator_does(tmp_path):
         "epochs=30",
         "optimizer.lr=0.1",
     )
-    virtual, virtual_rows = simulated(tmp_path / "virtual", *words)
+    virtual, virtual_rows = simulated(tmp_path / "virtual", *words, "problem.batched=false")
     run_processes(trained, 2, configure(*words), str(tmp_path))
     real, rows = results(tmp_path)
     assert real["iterations"] == real["stopped_at"] == virtual["stopped_at"] == rows[-1]["step"] < 240
