@@ -4,7 +4,7 @@ defaults:
 
 kind: simulated
 at_once: null              # how many stacks of runs train in parallel; null: one per core, or one on a GPU
-threads: null              # how many gradients a run computes in parallel; null: the runs divide the cores
+threads: null              # how many threads compute a stack's gradients; null: the stacks divide the cores
 variables: {}              # environment variables of the workers: {NCCL_IB_DISABLE: 1}; the same as hydra.job.env_set
 
 # On SLURM (docs/cluster.md). Add other keys of slurm.yaml with a plus: +launcher.account=mine

@@ -16,4 +16,4 @@ autocast: null             # the next four keys are for neural networks
 channels_last: false
 accumulate: 1
 compile: false
-batched: auto
+batched: auto              # see supervised.yaml
