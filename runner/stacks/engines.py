@@ -9,6 +9,7 @@ import math
 import shutil
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing
+from itertools import chain, pairwise
 from pathlib import Path
 from typing import TypeVar
 
@@ -36,16 +37,24 @@ MAY_DIFFER = ("seed", "split_fingerprint", "typed", "choices", *VIRTUAL_GROUPS)
 
 
 def stacks_of(configs: Sequence[Config], at_once: int) -> list[list[int]]:
-    """Return the indices of each stack's runs. There are at least `at_once` stacks, if there are enough runs.
+    """Return the indices of each stack's runs. There are at least `at_once` stacks, if there are enough trainings.
 
     The runs of a stack share a process, so they must agree in `launcher`, `device` and `threads_per_worker`.
     """
     size, stacks = max(1, min(MOST_RUNS, math.ceil(len(configs) / at_once))), []
     for group in _grouped(range(len(configs)), lambda index: _shared(configs[index])):
-        group.sort(key=lambda index: configs[index].seed)  # equal seeds have equal batches, and perhaps equal numbers
-        parts = math.ceil(len(group) / size)
-        stacks += [group[len(group) * part // parts : len(group) * (part + 1) // parts] for part in range(parts)]
+        group.sort(key=lambda index: configs[index].seed)  # equal seeds have equal batches
+        courses = _grouped(group, lambda index: _numbers_of(configs[index]) if _may_stack(configs[index]) else index)
+        courses = [each[at : at + MOST_RUNS] for each in courses for at in range(0, len(each), MOST_RUNS)]
+        parts = math.ceil(len(courses) / max(1, size // max(map(len, courses))))
+        cuts = pairwise(len(courses) * part // parts for part in range(parts + 1))
+        stacks += [[*chain(*courses[start:end])] for start, end in cuts]
     return stacks
+
+
+def _numbers_of(config: Config) -> Hashable:
+    """Runs of one stack that agree in this are trained once."""
+    return seed_of(config), rate_of(config)
 
 
 def _shared(config: Config) -> str:
@@ -96,7 +105,7 @@ def simulate_together(runs: Sequence[Run], device: torch.device) -> None:
             _train([[run]], first, device, {})
         known = {run[1]: found for run in runs if run not in resumed and (found := lessons.find(*run, "stacked"))}
         for alike in _grouped((run for run in runs if run not in resumed), lambda run: run[1] in known):
-            courses = _grouped(alike, lambda run: (seed_of(run[0]), rate_of(run[0])))
+            courses = _grouped(alike, lambda run: _numbers_of(run[0]))
             for at in range(0, len(courses), most):
                 _train(courses[at : at + most], first, device, known)
 

@@ -71,7 +71,9 @@ def test_reusing_training_from_another_cluster_gives_the_same_run(
     name: str, gpus: int, batched: str, tmp_path: Path, computed: list[int]
 ) -> None:
     typed = (*TASK, *METHODS[name], f"gpus_per_node={gpus}", f"problem.batched={batched}")
-    fast, slow = configure(*typed), configure(*typed, *SLOW)
+    fast = configure(*typed)
+    keeps_engine = batched == "false" or not fast.compression  # noisy compute times would change it
+    slow = configure(*typed, *(SLOW if keeps_engine else SLOW[:1]))
     first = run(tmp_path / "here/fast", fast)
     trained = run(tmp_path / "elsewhere/slow", slow)
     del computed[:]
