@@ -1,6 +1,7 @@
 """The interface of a dataset, and `InMemory`, the dataset for images or tables that fit into memory."""
 
 import copy
+import math
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -21,6 +22,7 @@ from distsgd.runner.randomness import uniform
 
 Batch = tuple[Tensor, Tensor]
 """Normalised images (B, C, H, W) and int64 labels (B,); or int64 tokens (B, T) and their next tokens (B, T)."""
+PREPARED = 2**17  # values. `side_by_side` prepares small batches for several draws in one call
 
 
 class Batches(Protocol):
@@ -252,18 +254,31 @@ def side_by_side(runs: Sequence[Sequence[Batches]]) -> Callable[[int], Batch]:
     if len(direct) < len(runs):
         return lambda draw: together(every, [draw] * len(every))
     dataset, ranks = direct[0].dataset, range(direct[0].rank, direct[0].rank + len(runs[0]))
-    ignores_seed = type(dataset) is InMemory and not (dataset.crop_padding or dataset.flip)
 
-    def drawn(draw: int) -> Batch:
-        epoch, indices = direct[0].sampler.epoch_of(draw), [each.sampler.indices_of(ranks, draw) for each in direct]
-        indices = [torch.cat(indices)] if ignores_seed and indices[1:] else indices
+    def augmented(draw: int) -> Batch:
+        epoch = direct[0].sampler.epoch_of(draw)
         made = [
-            dataset.train_batch(own, seed=each.seed, epoch=epoch) for own, each in zip(indices, direct, strict=False)
+            dataset.train_batch(each.sampler.indices_of(ranks, draw), seed=each.seed, epoch=epoch) for each in direct
         ]
         x, y = map(torch.cat, zip(*made, strict=True)) if made[1:] else made[0]
-        return x.view(len(every), -1, *x.shape[1:]), y.view(len(every), -1, *y.shape[1:])
+        return x.unflatten(0, (len(every), -1)), y.unflatten(0, (len(every), -1))
 
-    return drawn
+    if type(dataset) is not InMemory or dataset.crop_padding or dataset.flip:
+        return augmented
+    count = min(16, max(1, PREPARED // (len(every) * direct[0].sampler.batch_size * math.prod(dataset.shape))))
+    ready: dict[int, Batch] = {}
+
+    def plain(draw: int) -> Batch:
+        if draw not in ready:
+            draws = range(draw, draw + count)
+            indices = torch.cat([each.sampler.indices_of(ranks, at) for at in draws for each in direct])
+            x, y = (
+                each.unflatten(0, (count, len(every), -1)) for each in dataset.train_batch(indices, seed=0, epoch=0)
+            )
+            ready.update(zip(draws, zip(x, y, strict=True), strict=True))
+        return ready.pop(draw)
+
+    return plain
 
 
 def together(batches: Sequence[Batches], draws: Sequence[int]) -> Batch:

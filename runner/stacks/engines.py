@@ -17,6 +17,7 @@ import torch
 
 from distsgd.runner.cluster import make
 from distsgd.runner.configuration import code_fingerprint
+from distsgd.runner.errors import DataError
 from distsgd.runner.identity import VIRTUAL_GROUPS
 from distsgd.runner.randomness import seed_generators
 from distsgd.runner.runs import checkpoints
@@ -99,19 +100,25 @@ def simulate_together(runs: Sequence[Run], device: torch.device) -> None:
             for run in runs:
                 _by_events(run, first, device)
             return
-        most = max(1, STACK_BYTES // (config.workers * first.replicas.problem.nbytes)) if first.stacked_model else 1
-        resumed = [run for run in runs if checkpoints.newest(run[1])]
-        for run in resumed:
+        _train_all(runs, first, device)
+
+
+def _train_all(runs: Sequence[Run], first: Task, device: torch.device) -> None:
+    """`first` has the data and the stacked model for all. A run with a checkpoint resumes alone."""
+    most = max(1, STACK_BYTES // (first.config.workers * first.replicas.problem.nbytes)) if first.stacked_model else 1
+    new = [run for run in runs if not checkpoints.newest(run[1])]
+    for run in runs:
+        if run not in new:
             _train([[run]], first, device, {})
-        known = {run[1]: found for run in runs if run not in resumed and (found := lessons.find(*run, "stacked"))}
-        for alike in _grouped((run for run in runs if run not in resumed), lambda run: run[1] in known):
-            courses = _grouped(alike, lambda run: _numbers_of(run[0]))
-            for at in range(0, len(courses), most):
-                _train(courses[at : at + most], first, device, known)
+    known = {run[1]: lesson for run in new if (lesson := lessons.find(*run, "stacked"))}
+    for alike in _grouped(new, lambda run: run[1] in known):
+        courses = _grouped(alike, lambda run: _numbers_of(run[0]))
+        for at in range(0, len(courses), most):
+            _train(courses[at : at + most], first, device, known)
 
 
 def _train(stack: list[list[Run]], first: Task, device: torch.device, known: Mapping[Path, lessons.Lesson]) -> None:
-    """Train lists of runs that have the same numbers. `first` has the data and the stacked model for all."""
+    """Train lists of runs that have the same numbers."""
     model, config = first.stacked_model, first.config
     rows = max(1, model.rows // config.gpus_per_worker) if model else 1
     if stack[0][0][1] in known:
@@ -124,23 +131,25 @@ def _train(stack: list[list[Run]], first: Task, device: torch.device, known: Map
                 threads.enter_context(closing(task.replicas))
                 courses.append(Course(runs, task, rows, known.get(runs[0][1])))
             train_stack(courses, model)
-    except Exception as error:
-        setting = error.setting if isinstance(error, DifferentRunsError) else id
-        reason = f"{type(error).__name__}: {error}"
-    else:
         return
-    left = [runs for runs in stack if RunFolder(runs[0][1]).summary() is None]
+    except (OSError, DataError):  # no other engine would help
+        raise
+    except Exception as error:
+        setting = error.setting if isinstance(error, DifferentRunsError) else _numbers_of
+        reason = f"{type(error).__name__}: {error}"
+    courses.clear()  # frees their memory
+    left = [run for run in chain(*stack) if RunFolder(run[1]).summary() is None]
     if len(stack) > 1:
-        for fewer in _grouped(left, lambda runs: setting(runs[0][0])):
-            _train(fewer, first, device, known)
+        for fewer in _grouped(left, lambda run: setting(run[0])):
+            _train_all(fewer, first, device)
         return
     print(f"distsgd: this run has the event engine, because it could not be stacked ({reason})")
-    for run in left[0] if left else ():
+    for run in left:
         _by_events(run, first, device)
 
 
 def _by_events(run: Run, like: Task | None, device: torch.device) -> None:
     config, folder = run
-    shutil.rmtree(folder / "checkpoints", ignore_errors=True)
     seed_generators(config.seed, "global generators", 0)
     simulate_events(config, folder, like and Task(config, device, like))
+    shutil.rmtree(folder / "checkpoints", ignore_errors=True)  # of the stacked engine

@@ -71,7 +71,7 @@ def _record(training: Training, records: dict[Course, list[Record]], timer: Time
             flushed_s = time.monotonic()
             for record in (record for own in records.values() for record in own):
                 record.save()
-        if timer.is_due:
+        if timer.is_due and not training.worker.steps.ahead:
             for course, own in records.items():
                 _save_checkpoint(training, course, own)
             timer.restart()

@@ -8,6 +8,8 @@ from typing import Any, cast
 from torch import Tensor
 from torch.utils._pytree import tree_leaves, tree_map_only
 
+from distsgd.algorithms.blocks import Blocks
+from distsgd.algorithms.hier_avg import HierAVG
 from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.worker import Worker
 from distsgd.core.serialization import decode, encode, instances_in
@@ -71,6 +73,8 @@ class Training:
 
     def _step(self) -> None:
         worker, value = self.worker, None
+        until = min(self._next_evaluation, self.evaluated.last) - worker.progress
+        worker.steps.alone = min(_steps_alone(self.algorithm, worker.state), until)
         step = self._run.__anext__().__await__()
         try:
             while True:
@@ -169,3 +173,13 @@ class Training:
         if not (method := self._method([self.courses.index(course)])):
             return None
         return {"method": method, "course": course.save(), "script": self.script.save()}
+
+
+def _steps_alone(algorithm: Any, s: Any) -> int:
+    """Return for how many steps a method is known to do nothing but descend its gradients."""
+    if s is not None and type(algorithm) is HierAVG:
+        return int(min(algorithm.K1 - s.k % algorithm.K2 % algorithm.K1, algorithm.K2 - s.k % algorithm.K2))
+    if s is None or not isinstance(algorithm, Blocks) or not algorithm.has_interval:
+        return 1
+    is_plain = all(getattr(type(algorithm), name) is getattr(Blocks, name) for name in ("run", "step", "inner_step"))
+    return int(algorithm.period - s.k % algorithm.period) if is_plain else 1

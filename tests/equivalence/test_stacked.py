@@ -53,6 +53,8 @@ OTHERS = [
     "algorithm=qg_dsgdm optimizer.clip_norm=0.1 problem.label_smoothing=0.1 evaluation.model=workers",
     "algorithm=local_sgd evaluation.validation=0.1 evaluation.own=end record_every=1 sampling=by_label",
     "algorithm=local_sgd optimizer=plain_sgd optimizer.weight_decay=0 evaluation.train_samples=50",
+    "algorithm=slowmo algorithm.period=4 schedule=cosine optimizer=adamw",
+    "algorithm=hier_avg algorithm.K1=3 algorithm.K2=7 algorithm.S=2",
     "algorithm=d2 topology=ring optimizer=plain_sgd optimizer.weight_decay=0 warmup_iterations=3",
     "algorithm=sgp optimizer=adamw_matrices sampling=shard_with_replacement",
     "algorithm=sgp problem.accumulate=2 nodes=2 gpus_per_node=2",
@@ -263,11 +265,12 @@ def test_the_threads_do_not_change_the_bits(tmp_path, monkeypatch):
         f"{SMALL} algorithm=eager_diloco algorithm.period=3 compression=int8 compression.feedback=false steps=40",
         f"{SMALL} algorithm=diloco algorithm.period=3 compression=top_k steps=40",
         f"{SMALL} algorithm={__name__}:Normalised topology=ring steps=40 evaluation.patience=5",
-        f"{IMAGES} algorithm=noloco algorithm.period=3 model=resnet20 nodes=2 steps=18 evaluation.every_steps=9",
+        f"{IMAGES} algorithm=local_sgd algorithm.period=3 model=resnet20 nodes=2 steps=18 evaluation.every_steps=9",
     ],
 )
 def test_a_stack_that_was_killed_resumes_with_the_same_bits(line, tmp_path, monkeypatch):
     lines, add = [f"{line} seed={seed}" for seed in (0, 1)], records.Record.add
+    monkeypatch.setattr(model, "CPU_BYTES", 100_000)  # chunks take their local steps ahead
 
     def killing(record, outcome):
         if record.timeline.step == 14:
@@ -279,9 +282,16 @@ def test_a_stack_that_was_killed_resumes_with_the_same_bits(line, tmp_path, monk
         patch.setattr(stack.Timer, "is_due", True)
         with pytest.raises(KeyboardInterrupt):
             make(tmp_path / "killed", lines)
-    assert checkpoints.newest(tmp_path / "killed/0")["step"] >= 13
+    assert checkpoints.newest(tmp_path / "killed/0")["step"] >= 12
     with monkeypatch.context() as patch:
         patch.setattr(StackedWorker, "initial", None)  # so it cannot begin again
         resumed = make(tmp_path / "killed", lines)
     assert resumed == make(tmp_path / "whole", lines)
     assert not checkpoints.newest(tmp_path / "killed/0")
+
+
+def test_a_stack_that_must_be_split_late_goes_on_from_its_checkpoints(tmp_path, monkeypatch):
+    lines = [f"{SMALL} algorithm=slowmo algorithm.period=9 seed={s} optimizer.lr={lr}" for s in (0, 1) for lr in (1, 2)]
+    whole = make(tmp_path / "whole", lines)
+    monkeypatch.setattr(stack.Timer, "is_due", True)
+    assert make(tmp_path / "saved", lines) == whole

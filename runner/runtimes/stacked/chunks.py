@@ -78,7 +78,8 @@ class Chunk:
         if self.model is None:
             losses, g = self._one_by_one(x, keys)
         elif self.lanes == 1 or self.model.is_per_sample:  # then a worker's processes can join their batches
-            inputs, labels = (each.reshape(len(x), -1, *each.shape[2:]) for each in self.batches(draw))
+            batch = self.batches(draw)
+            inputs, labels = (each.reshape(len(x), -1, *each.shape[2:]) for each in batch) if self.lanes > 1 else batch
             return self.model.gradients(x, inputs, labels, out, buffers=self.buffers, keys=keys, scale=scale)
         else:
             xs = x.repeat_interleave(self.lanes, 0)

@@ -1,5 +1,6 @@
 """What one run of a stack has of its own: its batches, its optimizers and its model's buffers."""
 
+from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
@@ -49,13 +50,14 @@ class Learner:
         sizes = [piece.stop - piece.start for piece in self.pieces]
         self.by_piece = [[optimizer(size)] if self.joins_rows else [*map(optimizer, [1] * size)] for size in sizes]
         self.optimizers = [each for optimizers in self.by_piece for each in optimizers]
+        self.past_rates = deque[float]()  # of the steps that the optimizers are ahead of the method
         first = self.optimizers[0]
         does_more = self.clip_norm or any(map(settings.get, ("momentum", "weight_decay", "maximize")))
         self.is_plain = first.is_plain_sgd and isinstance(first.scheduler, Factors) and not does_more  # x - lr g
 
     @property
     def lr(self) -> float:
-        return self.optimizers[0].lr
+        return self.past_rates[0] if self.past_rates else self.optimizers[0].lr
 
     def joined_buffers(self, ranks: slice) -> dict[str, Tensor]:
         """Stack the buffers of these processes. Theirs become views of the result."""

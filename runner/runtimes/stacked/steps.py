@@ -1,7 +1,8 @@
 """The gradients and the optimizers' steps of a whole stack. Iterates and gradients are matrices (rows, d)."""
 
+from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import torch
@@ -33,10 +34,16 @@ class Deferred:
 
 
 class Steps:
-    """If the method steps `in_place`, it never reads an old x."""
+    """If the method steps `in_place`, it never reads an old x.
+
+    If it is about to take some steps `alone`, each chunk takes all of them at once, and so stays in the cache.
+    """
+
+    alone = 1
 
     def __init__(self, learners: Sequence[Learner], model: Model | None, in_place: bool) -> None:
-        self.first, self.in_place = learners[0], in_place
+        self.learners, self.first, self.in_place = learners, learners[0], in_place
+        self.ahead = deque[Tensor]()  # the losses of the steps that were taken before the method asked for them
         self.chunks = chunks_of(learners, model)
         self.losses = self.first.replicas.problem.x0.new_zeros(0)  # of the last gradients
 
@@ -87,6 +94,8 @@ class Steps:
     def _by_chunks(self, x: Tensor, g: Tensor | Deferred, step: Callable[..., Tensor | None]) -> Tensor:
         if isinstance(g, Deferred) and g.value is None and g.x.is_contiguous():
             g.use()
+            if self.ahead or (self.alone > 1 and self.in_place and self.chunks[1:]):
+                return self._from_ahead(x, g, step)
         else:
             g = self.gradient(g)
         new = x if self.in_place and x.is_contiguous() else x.new_empty(x.shape)
@@ -96,6 +105,22 @@ class Steps:
 
         self._with_losses(on)
         return new
+
+    def _from_ahead(self, x: Tensor, g: Deferred, step: Callable[..., Any]) -> Tensor:
+        def on(chunk: Chunk) -> Tensor:
+            rows, losses = x[chunk.rows], []
+            for draw in range(g.draw, g.draw + self.alone):
+                for learner in (piece.learner for piece in chunk.pieces if piece.workers.start == 0):
+                    learner.past_rates.append(learner.optimizers[0].lr)
+                losses.append(step(chunk, rows, replace(g, draw=draw)))
+            return torch.stack(losses)
+
+        if not self.ahead:
+            self.ahead.extend(torch.cat(self.first.replicas.map(on, self.chunks), 1))
+        self.losses = self.ahead.popleft()
+        for learner in self.learners:
+            learner.past_rates.popleft()
+        return x
 
     def _with_losses(self, function: Callable[[Chunk], Tensor | None]) -> None:
         losses: list[Any] = self.first.replicas.map(function, self.chunks)

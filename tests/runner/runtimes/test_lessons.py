@@ -42,12 +42,12 @@ REUSED = {
 
 @pytest.fixture(autouse=True)
 def computed(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """Record the batches after the first epoch. An earlier one may only serve to try the model."""
+    """Record the batches that are larger than the one which serves to try the model, or come later."""
     found: list[int] = []
     train_batch = InMemory.train_batch
 
     def noted(dataset, indices, *, seed, epoch):
-        found.extend([len(indices)] * epoch)
+        found.extend([len(indices)] * (epoch > 0 or len(indices) > 16))
         return train_batch(dataset, indices, seed=seed, epoch=epoch)
 
     monkeypatch.setattr(InMemory, "train_batch", noted)
