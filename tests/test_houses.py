@@ -311,3 +311,7 @@ def test_the_ledger_is_complete():
     command = [sys.executable, str(ROOT / "scripts/update_ledger.py"), "--check"]
     check = subprocess.run(command, capture_output=True, text=True)
     assert check.returncode == 0, f"run scripts/update_ledger.py: {check.stdout}{check.stderr}"
+
+
+def test_the_fork_server_imports_what_a_rank_needs():
+    assert "distsgd.runner.launchers.process" in named(ROOT / "runner/launchers/preload.py")

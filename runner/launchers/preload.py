@@ -1,5 +1,7 @@
 """The fork server imports this module once, so that each rank starts with its imports already loaded."""
 
+import distsgd.runner.launchers.process
+import distsgd.runner.quadratics  # noqa: F401
 from distsgd import models  # noqa: F401
 from distsgd.runner.identity import ledger
 
