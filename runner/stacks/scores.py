@@ -1,7 +1,8 @@
 """Evaluates all runs of a stack together."""
 
-from collections.abc import Callable, Sequence
-from functools import cached_property
+import math
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 
 import torch
 from torch import Tensor
@@ -19,7 +20,7 @@ from distsgd.runner.training.task import Task
 from distsgd.runner.training.virtual_evaluation import Snapshot
 
 PIECE = 2**17  # the values of one run that are turned into float64 at a time
-MOST_KEPT = 2**25  # the values of held-out samples that are prepared only once
+MOST_KEPT = 2**25  # the values of scored samples that are prepared only once
 Scorer = Callable[[Sequence[Course], Tensor, Tensor | None, bool], list[Row]]
 """Takes some courses, their iterates (runs, n, d) and centres (runs, d), and whether this is their last evaluation."""
 
@@ -49,11 +50,15 @@ class _Together:
     def __init__(self, task: Task, model: StackedModel | StackedSquares) -> None:
         self.config, self.dataset, self.model = task.config, task.dataset, model
         self.scored = Scored(task.dataset, task.config.evaluation)
+        self._kept: dict[bool, list[Batch]] = {}
+        self._may_join: dict[tuple[int, bool], bool] = {}
 
-    @cached_property
-    def _kept(self) -> list[Batch] | None:
-        values = self.dataset.test_size * torch.Size(self.dataset.shape).numel()
-        return [*self.scored.held_out(0, 1)] if isinstance(self.dataset, InMemory) and values <= MOST_KEPT else None
+    def _batches(self, are_trained: bool) -> Iterable[Batch]:
+        count = len(self.scored.training) if are_trained else self.dataset.test_size
+        batches = self._kept.get(are_trained) or (self.scored.trained if are_trained else self.scored.held_out)(0, 1)
+        if isinstance(self.dataset, InMemory) and count * math.prod(self.dataset.shape) <= MOST_KEPT:
+            batches = self._kept[are_trained] = [*batches]
+        return batches
 
     def __call__(self, courses: Sequence[Course], xs: Tensor, centres: Tensor | None, last: bool) -> list[Row]:
         config = self.config
@@ -82,12 +87,27 @@ class _Together:
         """Score models (runs, k, d), and return (runs, k, 4). After a mean, neighbours are equal and count once."""
         if isinstance(self.model, StackedSquares):
             return self.model.scores([each.task.dataset for each in courses], xs)
+        score = partial(self._scored_by, self.model, are_trained)
+        if xs.shape[1] == 1 and len(xs) > 1:
+            if (key := (len(xs), are_trained)) not in self._may_join:
+                self._may_join[key] = _is_rowwise_exact(score, xs[:, 0])
+            if self._may_join[key]:
+                return score(xs[:, 0])[:, None]
         scores = []
-        for own in xs:  # in a wider product, a run's bits would depend on the others
-            batches = self.scored.trained(0, 1) if are_trained else self._kept or self.scored.held_out(0, 1)
+        for own in xs:
             distinct, places = own.unique_consecutive(return_inverse=True, dim=0) if len(own) > 1 else (own, [0])
-            scores.append(self.model.scores(distinct, batches, buffers={})[places])
+            scores.append(score(distinct)[places])
         return torch.stack(scores)
+
+    def _scored_by(self, model: StackedModel, are_trained: bool, xs: Tensor) -> Tensor:
+        return model.scores(xs, self._batches(are_trained), buffers={})
+
+
+def _is_rowwise_exact(score: Callable[[Tensor], Tensor], like: Tensor) -> bool:
+    """Return whether so many models get the same bits together as alone. Kernels choose their order by the shapes."""
+    x = 0.1 * torch.randn(like.shape[1], generator=torch.Generator().manual_seed(0)).to(like)
+    alone, together = (score(x.repeat(k, 1))[:, 1] for k in (1, len(like)))
+    return bool((together == alone).all())
 
 
 def _means_and_distances(xs: Tensor) -> tuple[Tensor, Tensor]:
