@@ -12,13 +12,11 @@ import importlib
 import statistics
 import sys
 import time
+from functools import partial
 from pathlib import Path
 
+import benchmark_stacked
 import torch
-from configuring import configure
-from timing.simulating import run_and_close
-
-from distsgd.runner.training.simulation import Simulation
 
 METHODS = {  # our settings, and the authors' function and graph
     "allreduce": ("algorithm=allreduce", "all_reduce", "RingTopology"),
@@ -27,15 +25,14 @@ METHODS = {  # our settings, and the authors' function and graph
     "relaysgd": ("algorithm=relaysgd topology=chain", "relaysum_model", "ChainTopology"),
     "sgp": ("algorithm=sgp algorithm.rounds=2", "time_varying_sgp", "RingTopology"),
 }
-WORKER_STEPS = 9600
+STEPS = 1000
 RATE = 0.001
 
 
-def ours(settings: str, workers: int) -> float:
-    """Return the seconds for all steps."""
-    words = f"problem=quadratic launcher=simulated launcher.threads=1 device=cpu optimizer.lr={RATE} {settings}"
-    config = configure(*words.split(), f"nodes={workers}", f"steps={WORKER_STEPS // workers}")
-    return run_and_close(Simulation(config, torch.device("cpu")))
+def ours(settings: str, workers: int, seeds: int) -> float:
+    """Return the worker-steps per second, with clock and records."""
+    line = f"problem=quadratic optimizer.lr={RATE} nodes={workers} {settings}"
+    return 1e6 / benchmark_stacked.ours(line, STEPS, seeds)[0]
 
 
 def theirs(function: str, graph: str, workers: int) -> float:
@@ -43,14 +40,14 @@ def theirs(function: str, graph: str, workers: int) -> float:
     vars(torch)["solve"] = lambda b, A: (torch.linalg.solve(A, b), None)  # their code is from torch 1.8
     torch.set_default_dtype(torch.float64)
     task = importlib.import_module("random_quadratics").RandomQuadraticsTask(workers, 0.0, 10, r0=100, mu=0.5)
-    steps = getattr(algorithms, function)(task, getattr(algorithms, graph)(workers), RATE, WORKER_STEPS // workers)
+    steps = getattr(algorithms, function)(task, getattr(algorithms, graph)(workers), RATE, STEPS)
     next(steps)
-    start_s = time.perf_counter()
+    start_s = time.process_time()
     for _ in steps:
         pass
-    seconds = time.perf_counter() - start_s
+    seconds = time.process_time() - start_s
     torch.set_default_dtype(torch.float32)
-    return seconds
+    return STEPS * workers / seconds
 
 
 def main() -> None:
@@ -62,16 +59,14 @@ def main() -> None:
     if arguments.authors:
         sys.path.insert(0, str(arguments.authors))
     torch.set_num_threads(1)
-    print("| method | workers | worker-steps/s | the authors' | ratio |\n|---|--:|--:|--:|--:|")
+    print("| method | workers | worker-steps/s | with 10 seeds | the authors' |\n|---|--:|--:|--:|--:|")
     for name, (settings, function, graph) in METHODS.items():
         for workers in arguments.workers:
-            own, other = [], []
-            for _ in range(arguments.pairs):
-                own.append(WORKER_STEPS / ours(settings, workers))
-                other.append(WORKER_STEPS / theirs(function, graph, workers) if arguments.authors else float("nan"))
-            ratio = statistics.median(one / two for one, two in zip(own, other, strict=True))
-            speeds = " | ".join(f"{statistics.median(each):,.0f}" for each in (own, other))
-            print(f"| {name} | {workers} | {speeds} | {ratio:.3f} |", flush=True)
+            contestants = [partial(ours, settings, workers, seeds) for seeds in (1, 10)]
+            contestants += [partial(theirs, function, graph, workers)] * bool(arguments.authors)
+            turns = [[each() for each in contestants] for _ in range(arguments.pairs)]
+            speeds = " | ".join(f"{statistics.median(each):,.0f}" for each in zip(*turns, strict=True))
+            print(f"| {name} | {workers} | {speeds} |", flush=True)
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ the model and the smallest pieces shrink by the same factor, which leaves the sa
 import argparse
 import gc
 import sys
+import tempfile
 from contextlib import closing, contextmanager
 from itertools import product
 from pathlib import Path
@@ -25,6 +26,8 @@ METHODS = {
     "sparseloco": {"method": "sparseloco", "flush": False},
 }
 BACKENDS = {"NCCL": "nccl", "elastic": None, "gloo": "gloo"}
+RESNETS = """launcher=simulated launcher.threads=1 device=cpu nodes=16 gpus_per_node=1 model=resnet20 batch_size=4
+    dataset=synthetic dataset.shape=[3,8,8] dataset.train_samples=6400 dataset.test_samples=16"""
 
 
 @contextmanager
@@ -124,10 +127,28 @@ def most_in_a_step_ahead(machines, workers, parameters, backend):
     return {name: max(each[name] for each in found) for name in found[0]}
 
 
+def simulated_step_of(machine, typed):
+    """Return the counts of one simulated step of 16 ResNet-20s, with its records."""
+    from harness import configure
+    from runs import GPU
+
+    from distsgd.runner.stacks.engines import simulate
+
+    def counts(steps):
+        words = f"{RESNETS} {typed} steps={steps}".split()
+        config, before = configure(*words), stand_in.counts()
+        with tempfile.TemporaryDirectory() as folder:
+            simulate(config, Path(folder), GPU)
+        return stand_in.counts() - before
+
+    _, short, long = map(counts, (1, 2, 10))
+    return {name: (long[name] - short[name]) / 8 for name in ("launches", "syncs")}
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--workers", type=int, nargs="+", default=[2, 8])
-    parser.add_argument("--sizes", nargs="+", choices=SIZES, default=[*SIZES])
+    parser.add_argument("--sizes", nargs="*", choices=SIZES, default=[*SIZES])
     parser.add_argument("--whole", action="store_true", help="do not shrink; a worker takes 36 bytes per parameter")
     options = parser.parse_args()
     sys.path.append(str(Path(__file__).parents[1]))
@@ -145,6 +166,10 @@ def main():
             work = most_in_a_step_ahead(machines, workers, SIZES[size], backend)
             counts = f"{work['launches']:,} | {work['syncs']} | {work['memory']:.2f}"
             print(f"| {backend} | {workers} | {size} | {counts} |", flush=True)
+        print("\n| a simulated step of 16 ResNet-20s | launches | waits of the host |\n|---|--:|--:|")
+        for method, batched in product(("allreduce", "sgp", "local_sgd"), ("false", "auto")):
+            [work] = machines.run(simulated_step_of, ["cuda"], typed := f"algorithm={method} problem.batched={batched}")
+            print(f"| {typed} | {work['launches']:,.0f} | {work['syncs']:.1f} |", flush=True)
 
 
 if __name__ == "__main__":

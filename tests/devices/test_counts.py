@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 import stand_in
 import torch
-from count_work import SIZES, most_in_a_step_ahead, most_work
+from count_work import SIZES, most_in_a_step_ahead, most_work, simulated_step_of
 
 from distsgd import DistributedOptimizer
 from distsgd.algorithms.compression.quantization import Quantized
@@ -39,6 +39,12 @@ def test_a_step_ahead_stays_within_its_counts(machines, backend):
     assert 100 < work["launches"] <= 1500
     assert work["syncs"] <= (0 if backend == "NCCL" else 2)
     assert 6 < work["memory"] <= 7
+
+
+def test_a_stack_of_resnets_needs_few_launches(machines):
+    [work] = machines.run(simulated_step_of, ["cuda"], "algorithm=local_sgd")
+    assert 100 < work["launches"] <= 500
+    assert work["syncs"] <= 1
 
 
 def there_and_back(machine, shapes):

@@ -1,5 +1,6 @@
 """On the "cuda" stand-in, each method and each compression gives the bits of a CPU, unless timing decides them."""
 
+import json
 from contextlib import closing
 
 import pytest
@@ -10,6 +11,7 @@ from runs import BACKENDS, COMPRESSIONS, CPU, GPU, METHODS, short
 from test_own_loop_on_devices import train
 
 from distsgd.runner.config import conf_dir
+from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training.components import assemble
 from distsgd.runner.training.simulation import Simulation
 
@@ -93,6 +95,24 @@ def test_the_simulator(machines, typed):
     if config.optimizer["_target_"] == "torch.optim.Adagrad":
         config["optimizer"]["fused"] = False  # by default only CPUs take its fused step, which rounds differently
     machines.run(compare_simulations, ["cuda"], config)
+
+
+def compare_stacks(machine, config, folder):
+    summaries = []
+    for device in (GPU, CPU):
+        (own := folder / device.type).mkdir()
+        simulate(config, own, device)
+        summaries.append(json.loads((own / "summary.json").read_text()))
+    found, expected = summaries
+    assert found["engine"] == expected["engine"]
+    for key in ("loss_mean_model", "consensus_distance"):
+        assert found[key] == pytest.approx(expected[key], rel=1e-9, abs=1e-12)
+
+
+@pytest.mark.parametrize("typed", [*METHODS, *COMPRESSED])
+def test_the_default_engine(machines, typed, tmp_path):
+    config = short(f"{typed} launcher=simulated cluster=laptop problem.dtype=float64")
+    machines.run(compare_stacks, ["cuda"], config, tmp_path)
 
 
 @pytest.mark.parametrize(("other", "backend"), [("cuda", "nccl"), ("cuda", "gloo"), ("cpu", None)])
