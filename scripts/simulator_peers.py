@@ -20,7 +20,7 @@ from typing import Any
 import numpy as np
 
 PERIOD, RATE = 8, 0.05
-Done = Callable[[], None]
+Done = Callable[[], object]
 
 
 class Work:
@@ -153,7 +153,7 @@ def by_pfl(work: Work, done: Done) -> Any:
         indices = torch.from_numpy(work.rounds[number][:, worker].flatten())
         return Dataset((x.index_select(0, indices), y[indices]), user_id=str(worker))
 
-    class Mark(TrainingProcessCallback):
+    class Mark(TrainingProcessCallback):  # type: ignore[misc]
         def after_central_iteration(self, *_: Any, **__: Any) -> Any:
             done()
             return False, Metrics()
@@ -181,7 +181,7 @@ def by_decent_bench(work: Work, done: Done) -> Any:
     from decent_bench.costs import PyTorchCost
     from decent_bench.networks import P2PNetwork
 
-    class InOrder(PyTorchCost):
+    class InOrder(PyTorchCost):  # type: ignore[misc]
         taken = 0
 
         def gradient(self, x: Any, *_: Any, **__: Any) -> Any:

@@ -4,17 +4,20 @@ The held-out samples are the test set. With `evaluation.validation` they are a p
 the run then leaves out. That part depends only on the data, so all methods, rates and seeds get the same one.
 """
 
-from collections.abc import Iterator, Mapping
+import math
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
 from typing import Any
 
 import torch
 from torch import Tensor
 
-from distsgd.runner.data.dataset import Batch, Dataset, batch_ranges
+from distsgd.runner.data.dataset import Batch, Dataset, InMemory, batch_ranges
 from distsgd.runner.data.sampling import Sampler
 from distsgd.runner.data.tokens import MOST_LOGITS
 from distsgd.runner.randomness import shuffled
+
+MOST_KEPT = 2**25  # values
 
 
 def validation_samples(dataset: Dataset, share: float) -> Tensor:
@@ -52,6 +55,7 @@ class Scored:
         count = min(size, dataset.test_size if wanted is None else wanted)
         places = shuffled(torch.arange(count), size, 0, "training loss").sort().values
         self.training = places if kept is None else kept[places]
+        self._kept: dict[bool, list[Batch]] = {}
 
     def held_out(self, part: int, parts: int) -> Iterator[Batch]:
         """Yield the batches of one of `parts` parts of the test set, or of the validation samples."""
@@ -62,6 +66,14 @@ class Scored:
     def trained(self, part: int, parts: int) -> Iterator[Batch]:
         """Yield the batches of one part of the samples that give the training loss."""
         return self._batches(self.training, part, parts)
+
+    def whole(self, are_trained: bool) -> Iterable[Batch]:
+        """Return all batches of `trained` or `held_out`, which nobody may change. Small sets are prepared only once."""
+        batches = self._kept.get(are_trained) or (self.trained if are_trained else self.held_out)(0, 1)
+        count = len(self.training) if are_trained else self.dataset.test_size
+        if isinstance(self.dataset, InMemory) and count * math.prod(self.dataset.shape) <= MOST_KEPT:
+            batches = self._kept[are_trained] = [*batches]
+        return batches
 
     def _batches(self, numbers: Tensor, part: int, parts: int) -> Iterator[Batch]:
         dataset = self.dataset

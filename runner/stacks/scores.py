@@ -1,13 +1,11 @@
 """Evaluates all runs of a stack together."""
 
-import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 
 import torch
 from torch import Tensor
 
-from distsgd.runner.data.dataset import Batch, InMemory
 from distsgd.runner.data.scored import Scored
 from distsgd.runner.quadratics import StackedSquares
 from distsgd.runner.runs.files import Row, finite
@@ -20,7 +18,6 @@ from distsgd.runner.training.task import Task
 from distsgd.runner.training.virtual_evaluation import Snapshot
 
 PIECE = 2**17  # the values of one run that are turned into float64 at a time
-MOST_KEPT = 2**25  # the values of scored samples that are prepared only once
 Scorer = Callable[[Sequence[Course], Tensor, Tensor | None, bool], list[Row]]
 """Takes some courses, their iterates (runs, n, d) and centres (runs, d), and whether this is their last evaluation."""
 
@@ -48,17 +45,9 @@ class _Together:
     """A `Scorer` for models without buffers."""
 
     def __init__(self, task: Task, model: StackedModel | StackedSquares) -> None:
-        self.config, self.dataset, self.model = task.config, task.dataset, model
+        self.config, self.model = task.config, model
         self.scored = Scored(task.dataset, task.config.evaluation)
-        self._kept: dict[bool, list[Batch]] = {}
         self._may_join: dict[tuple[int, bool], bool] = {}
-
-    def _batches(self, are_trained: bool) -> Iterable[Batch]:
-        count = len(self.scored.training) if are_trained else self.dataset.test_size
-        batches = self._kept.get(are_trained) or (self.scored.trained if are_trained else self.scored.held_out)(0, 1)
-        if isinstance(self.dataset, InMemory) and count * math.prod(self.dataset.shape) <= MOST_KEPT:
-            batches = self._kept[are_trained] = [*batches]
-        return batches
 
     def __call__(self, courses: Sequence[Course], xs: Tensor, centres: Tensor | None, last: bool) -> list[Row]:
         config = self.config
@@ -100,7 +89,7 @@ class _Together:
         return torch.stack(scores)
 
     def _scored_by(self, model: StackedModel, are_trained: bool, xs: Tensor) -> Tensor:
-        return model.scores(xs, self._batches(are_trained), buffers={})
+        return model.scores(xs, self.scored.whole(are_trained), buffers={})
 
 
 def _is_rowwise_exact(score: Callable[[Tensor], Tensor], like: Tensor) -> bool:

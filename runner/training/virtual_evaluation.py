@@ -1,6 +1,6 @@
 """Evaluation in the simulator. It scores snapshots of the workers, so it takes no virtual time."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 
 import torch
@@ -8,6 +8,7 @@ from torch import Tensor
 
 from distsgd.core.member import Buffers
 from distsgd.core.vectors import as_it_is
+from distsgd.runner.data.dataset import Batch
 from distsgd.runner.data.scored import Scored
 from distsgd.runner.problem import Score
 from distsgd.runner.randomness import kept_generators
@@ -15,6 +16,7 @@ from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runtimes.gradients import copied
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
+from distsgd.runner.stacked_model.model import StackedModel
 from distsgd.runner.training.evaluation import (
     NOT_SCORED,
     RECALIBRATION_BATCHES,
@@ -57,6 +59,8 @@ class Evaluator:
         self.gpus_per_worker = config.gpus_per_worker
         self.settings, self.batched, self.batch_norm = config.evaluation, config.problem.batched, config.batch_norm
         self.scored = Scored(task.dataset, self.settings)
+        model = None if task.replicas.buffers else task.stacked_model
+        self.stacked = model if isinstance(model, StackedModel) else None
         self.shows_centre = config.evaluated_model == "centre"
         self.shows_workers = config.evaluated_model == "workers"
         self.calibration = task.make_batches() if task.replicas.buffers else []
@@ -108,6 +112,8 @@ class Evaluator:
         """Score each part of the training samples at x."""
         if not len(self.scored.training):
             return {}
+        if self.stacked:
+            return {0: _score_of(self.stacked, x, self.scored.whole(are_trained=True))}
         copies = [as_it_is(x) for _ in range(parts)]
 
         def score(part: int) -> Score:
@@ -117,6 +123,8 @@ class Evaluator:
             return dict(enumerate(self.replicas.map(score, range(parts))))
 
     def _score(self, x: Tensor, buffers: Buffers, part: int, parts: int) -> Score:
+        if self.stacked and parts == 1:
+            return _score_of(self.stacked, x, self.scored.whole(are_trained=False))
         problem = self.replicas.holding(buffers)
         return problem.evaluate(x, self.scored.held_out(part, parts))
 
@@ -220,6 +228,11 @@ class EvaluatedRun:
             self.recorders[0].evaluation(scores, self.next_step, self.cluster.engine.now)
         self.reached.pop(self.next_step, None)
         self.next_step = self.steps.after(self.next_step)
+
+
+def _score_of(model: StackedModel, x: Tensor, batches: Iterable[Batch]) -> Score:
+    [[correct, loss, samples, in_top5]] = model.scores(x[None], batches, buffers={}).tolist()
+    return Score(int(correct), loss, int(samples), in_top5=in_top5)
 
 
 def _distances_of_short(xs: list[Tensor], mean: Tensor) -> list[float]:
