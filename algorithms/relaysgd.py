@@ -47,7 +47,7 @@ class RelaySGD(Stepwise):
             total = sum(s.m, x)
             count = sum(s.counts, 1.0)
             messages = [(total - m, count - c) for m, c in zip(s.m, s.counts, strict=True)]
-        received = await worker.swap(messages, worker.graph.at(0))
+        received = await worker.swap(messages, worker.graph.at(0), padded=True)
         s.m = [m for m, _ in received]
         s.counts = [c for _, c in received]
 

@@ -284,10 +284,11 @@ class Worker(Protocol):
         Return the worker's own shares of both, and a handle for those that it receives. They may arrive as one sum.
         """
 
-    def swap(self, messages: Payload | list[Payload], W: Mixing) -> Handle[list[Payload]]:
+    def swap(self, messages: Payload | list[Payload], W: Mixing, padded: bool = False) -> Handle[list[Payload]]:
         """Send each neighbour in a symmetric graph its message, or all the same one. Await it for theirs.
 
-        Both lists are in rank order. The result may end with messages of zeros, which then need answers too.
+        Both lists are in rank order. With `padded`, the result may end with messages of zeros, which then need answers
+        too. Only then can workers with different numbers of neighbours be stacked.
         """
 
     def mix_compressed(self, x: Vector, W: Mixing, onto: Vector) -> Awaitable[tuple[Vector, Vector]]:

@@ -323,7 +323,7 @@ class Member(ABC):
     def push(self, x: Vector, w: float, P: Mixing) -> tuple[Vector, float, Handle[dict[int, Payload]]]:
         return gossip.push(cast("Worker", self), x, w, P)
 
-    def swap(self, messages: Payload | list[Payload], W: Mixing) -> Handle[list[Payload]]:
+    def swap(self, messages: Payload | list[Payload], W: Mixing, padded: bool = False) -> Handle[list[Payload]]:
         return gossip.swap(cast("Worker", self), messages, W)
 
     def mix_compressed(self, x: Vector, W: Mixing, onto: Vector) -> Awaitable[tuple[Vector, Vector]]:

@@ -70,6 +70,15 @@ class StackedModel:
 
         return bool((results(16) == results(1)).all())
 
+    def fits(self, problem: Problem) -> bool:
+        """Return whether it also has the results of another instance of the model."""
+        try:
+            with kept_generators(), seeded_torch(0, "stacking", device=problem.device):
+                _compare(self, copy.deepcopy(problem.model), problem, self._batch)
+        except Exception:
+            return False
+        return True
+
     def gradients(
         self,
         xs: Tensor,
@@ -136,7 +145,7 @@ def _stack(problem: Problem, batch: tuple[Tensor, Tensor]) -> StackedModel:
     require(kernels <= LARGEST_CONVOLUTIONS, "the model is too large to gain")
     twin = copy.deepcopy(problem.model)
     stacked = StackedModel(problem, batch, record(twin, inputs, True), record(twin, inputs, False))
-    _compare(stacked, Problem(twin, dtype=torch.float64, label_smoothing=problem.label_smoothing), batch)
+    _compare(stacked, twin, problem, batch)
     return stacked
 
 
@@ -149,12 +158,13 @@ def _has_hooks(model: nn.Module) -> bool:
     return any(hooks)
 
 
-def _compare(stacked: StackedModel, problem: Problem, batch: tuple[Tensor, Tensor]) -> None:
-    """Require that two rows get the results of `problem`, which is on the CPU in float64.
+def _compare(stacked: StackedModel, twin: nn.Module, like: Problem, batch: tuple[Tensor, Tensor]) -> None:
+    """Require that two rows get the results of `twin`, on the CPU in float64.
 
     In float32, rounding flips some ReLUs, and a tolerance for that would hide mistakes. The batch size differs from
     the recorded one, in case the model depends on it.
     """
+    problem = Problem(twin, dtype=torch.float64, label_smoothing=like.label_smoothing)
     size = 3 if len(batch[1]) == 4 else 4
     chosen = torch.arange(2 * size).view(2, size) % len(batch[1])
     inputs, labels = batch[0].cpu()[chosen].double(), batch[1].cpu()[chosen].clamp(min=0)

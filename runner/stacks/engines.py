@@ -34,6 +34,7 @@ from distsgd.runner.training.task import Task
 T = TypeVar("T")
 MOST_RUNS = 128  # of one process, which has two open files for each
 STACK_BYTES = 2**24  # of all iterates of a stack with several runs. A larger one would only overflow the caches
+LARGEST_BYTES = 2**29  # of one run's iterates. A method's temporary vectors are matrices of this size
 MAY_DIFFER = ("seed", "split_fingerprint", "typed", "choices", *VIRTUAL_GROUPS)
 
 
@@ -76,6 +77,11 @@ def _may_stack(config: Config) -> bool:
     return make.is_predictable(config | {"code": None})
 
 
+def _needs_events(task: Task) -> bool:
+    is_large = task.config.workers * task.replicas.problem.nbytes > LARGEST_BYTES
+    return is_large or code_fingerprint.method_draws(task.config)
+
+
 def _grouped(items: Iterable[T], key: Callable[[T], Hashable]) -> list[list[T]]:
     groups: dict[Hashable, list[T]] = {}
     for item in items:
@@ -96,7 +102,7 @@ def simulate_together(runs: Sequence[Run], device: torch.device) -> None:
             trackers.enter_context(tracked(*run))
         seed_generators(config.seed, "global generators", 0)
         first = None if config.timing_only else Task(config, device)
-        if first is None or not _may_stack(config) or code_fingerprint.method_draws(config):
+        if first is None or not _may_stack(config) or _needs_events(first):
             for run in runs:
                 _by_events(run, first, device)
             return
@@ -119,25 +125,18 @@ def _train_all(runs: Sequence[Run], first: Task, device: torch.device) -> None:
 
 def _train(stack: list[list[Run]], first: Task, device: torch.device, known: Mapping[Path, lessons.Lesson]) -> None:
     """Train lists of runs that have the same numbers."""
-    model, config = first.stacked_model, first.config
-    rows = max(1, model.rows // config.gpus_per_worker) if model else 1
-    if stack[0][0][1] in known:
-        model, rows = None, config.workers
     try:
         with ExitStack() as threads:
-            courses = []
-            for runs in stack:
-                task = Task(runs[0][0], device, like=first)
+            tasks = [Task(config, device, like=first) for (config, _), *_ in stack]
+            for task in tasks:
                 threads.enter_context(closing(task.replicas))
-                courses.append(Course(runs, task, rows, known.get(runs[0][1])))
-            train_stack(courses, model)
+            _train_tasks(stack, tasks, known)
         return
     except (OSError, DataError):  # no other engine would help
         raise
     except Exception as error:
         setting = error.setting if isinstance(error, DifferentRunsError) else _numbers_of
         reason = f"{type(error).__name__}: {error}"
-    courses.clear()  # frees their memory
     left = [run for run in chain(*stack) if RunFolder(run[1]).summary() is None]
     if len(stack) > 1:
         for fewer in _grouped(left, lambda run: setting(run[0])):
@@ -146,6 +145,17 @@ def _train(stack: list[list[Run]], first: Task, device: torch.device, known: Map
     print(f"distsgd: this run has the event engine, because it could not be stacked ({reason})")
     for run in left:
         _by_events(run, first, device)
+
+
+def _train_tasks(stack: list[list[Run]], tasks: list[Task], known: Mapping[Path, lessons.Lesson]) -> None:
+    model, config = tasks[0].stacked_model, tasks[0].config
+    if any(task.stacked_model is not model for task in tasks):
+        raise DifferentRunsError(seed_of)
+    rows = max(1, model.rows // config.gpus_per_worker) if model else 1
+    if stack[0][0][1] in known:
+        model, rows = None, config.workers
+    courses = [Course(runs, task, rows, known.get(runs[0][1])) for runs, task in zip(stack, tasks, strict=True)]
+    train_stack(courses, model)
 
 
 def _by_events(run: Run, like: Task | None, device: torch.device) -> None:

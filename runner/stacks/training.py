@@ -1,8 +1,9 @@
 """Runs a method once for all workers of several courses, without a clock. It goes only as far as it is asked."""
 
 import math
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Sequence
+from itertools import zip_longest
 from typing import Any, cast
 
 from torch import Tensor
@@ -13,7 +14,7 @@ from distsgd.algorithms.hier_avg import HierAVG
 from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.worker import Worker
 from distsgd.core.serialization import decode, encode, instances_in
-from distsgd.core.survival import only_descends, steps_in_place
+from distsgd.core.survival import methods_in, only_descends, steps_in_place
 from distsgd.runner import config as configs
 from distsgd.runner.cluster import make
 from distsgd.runner.configuration.factories import make_algorithm
@@ -42,7 +43,7 @@ class Training:
         uses = steps_in_place(self.algorithm), only_descends(self.algorithm)
         self.plan = Plan(make.workers_per_node(config), *length, graph, model, *uses)
         self.evaluated = EvaluationSteps.of(config.evaluation.every, per_epoch, config.epochs)
-        self.has_ended = False
+        self.has_ended, self._attributes = False, _attributes(self.algorithm)
         self._final: tuple[Tensor, Tensor | None] | None = None
         self._generators = states_of_generators()
         if saved:
@@ -146,22 +147,35 @@ class Training:
         if 0 < len(busy) <= math.floor(LEAST_BUSY * len(self.courses)) and (method := self._method(busy)):
             self._begin([self.courses[run] for run in busy], method)
 
+    def _has_state_in_one_place(self) -> bool:
+        pairs = zip_longest(self._attributes, _attributes(self.algorithm), fillvalue=(None, -1))
+        is_unchanged = all(old is new and length == now for (old, length), (new, now) in pairs)
+        return is_unchanged and type(self.algorithm).run is Stepwise.run
+
     def _method(self, runs: list[int]) -> dict[str, Any] | None:
-        """Return the method's state in these runs. Only `Stepwise` is known to have all of it in one object."""
+        """Return the method's state in these runs, or None if it cannot be copied."""
         worker = self.worker
         try:
-            state = encode(worker.state) if type(self.algorithm).run is Stepwise.run else None
+            state = encode(worker.state) if self._has_state_in_one_place() else None
         except TypeError:
             state = None
-        if state is None:
-            return None
+        tensors = [each for each in tree_leaves(state) if isinstance(each, Tensor)]
+        wholes = [matrices(each, worker.rows) if has_rows(each) else each for each in tensors]
+        views = {_place(each): each for each in wholes if each.numel()}
+        if state is None or len({each.untyped_storage().data_ptr() for each in views.values()}) < len(views):
+            return None  # copies of overlapping views would not follow each other
+        copies: dict[object, Tensor] = {}
 
         def cut(x: Tensor) -> Tensor:
-            return matrices(x, worker.rows).unflatten(0, (-1, worker.size))[runs].flatten(0, 1) if has_rows(x) else x
+            if not has_rows(x):
+                return x
+            if (place := _place(x := matrices(x, worker.rows))) not in copies:
+                copies[place] = x.unflatten(0, (-1, worker.size))[runs].flatten(0, 1)
+            return copies[place]
 
         return {
             "state": tree_map_only(Tensor, cut, state),
-            "is_matrix": [has_rows(each) for each in tree_leaves(state) if isinstance(each, Tensor)],
+            "is_matrix": [*map(has_rows, tensors)],
             "progress": (worker.progress, worker.rate_taken),
             "staleness": dict(worker.staleness),
         }
@@ -173,6 +187,16 @@ class Training:
         if not (method := self._method([self.courses.index(course)])):
             return None
         return {"method": method, "course": course.save(), "script": self.script.save()}
+
+
+def _place(x: Tensor) -> object:
+    return x.data_ptr(), x.shape, x.stride()
+
+
+def _attributes(algorithm: Any) -> list[tuple[object, int]]:
+    """Return each attribute of a method, with its length if it has one."""
+    every = (each for part in methods_in(algorithm) for each in vars(part).values())
+    return [(each, len(each) if isinstance(each, list | dict | set | deque) else 0) for each in every]
 
 
 def _steps_alone(algorithm: Any, s: Any) -> int:

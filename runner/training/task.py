@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import closing
-from functools import cached_property
 
 import torch
 
@@ -19,6 +18,8 @@ from distsgd.runner.runtimes.gradients import Replicas
 from distsgd.runner.schema import Config
 from distsgd.runner.stacked_model.model import StackedModel, stacked_model
 
+Stacked = StackedModel | StackedSquares | None
+
 
 class Task:
     """`like` is the task of a run in the same stack. It lends what does not depend on the seed."""
@@ -33,6 +34,7 @@ class Task:
             self._on_host, self.dataset = like._on_host, like.dataset
             problem = make_problem(config, make_model(config, self._on_host), device)
         self._samplers: dict[int, Sampler] = {} if like is None else like._samplers
+        self._models: dict[int, Stacked] = {} if like is None else like._models
         if config.seed not in self._samplers:
             self._samplers[config.seed] = make_sampler(config, self._on_host)
         self.sampler = self._samplers[config.seed]
@@ -44,11 +46,21 @@ class Task:
         """Return the training mini-batches of each rank."""
         return [self.dataset.batches(self.sampler, rank, self.config.seed) for rank in range(self.config.ranks)]
 
-    @cached_property
-    def stacked_model(self) -> StackedModel | StackedSquares | None:
+    @property
+    def stacked_model(self) -> Stacked:
         """The passes of many workers at once, if the run wants them and its model and data allow them."""
-        if self._like is not None:
-            return self._like.stacked_model
+        if self.config.seed not in self._models:
+            self._models[self.config.seed] = self._stack_model()
+        return self._models[self.config.seed]
+
+    def _stack_model(self) -> Stacked:
+        if (like := self._like) is not None:
+            shared = like.stacked_model
+            is_built_in = str(self.config.model.get("_target_")).startswith("distsgd.models.")
+            if is_built_in or self.config.is_analytic or like.config.seed == self.config.seed:
+                return shared
+            if isinstance(shared, StackedModel) and shared.fits(self.replicas.problem):  # a seed may change the wiring
+                return shared
         if not self.config.problem.batched:
             return None
         if self.config.is_analytic:

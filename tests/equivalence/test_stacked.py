@@ -190,6 +190,56 @@ class Peeking(Stepwise):
         s.k += 1
 
 
+@dataclass
+class Viewing(Stepwise):
+    """It averages one layer in each step, through a view of its model."""
+
+    def begin(self, worker, x):
+        s = State(x)
+        s.parts = [x[layer.place] for layer in worker.layers]
+        return s
+
+    async def step(self, worker, s):
+        s.x.copy_(worker.descend(s.x, await worker.gradient(s.x)))
+        part = s.parts[s.k % len(s.parts)]
+        part.copy_(await worker.all_reduce(part, worker.everyone))
+        s.k += 1
+
+
+@dataclass
+class Swapping(Stepwise):
+    topology = "static"
+
+    async def step(self, worker, s):
+        x = worker.descend(s.x, await worker.gradient(s.x))
+        received = await worker.swap((x,), worker.graph.at(0))
+        s.x = sum((m for (m,) in received), x) / (1 + len(received))
+
+
+class Wired(torch.nn.Module):
+    """Its seed decides which layer its last one reads."""
+
+    def __init__(self, classes):
+        super().__init__()
+        self.layers = torch.nn.ModuleList(torch.nn.Linear(64, size) for size in (64, 64, 64, classes))
+        self.source = int(torch.randint(3, ()))
+
+    def forward(self, x):
+        hidden = [layer(x.flatten(1)).relu() for layer in self.layers[:3]]
+        return self.layers[3](sum(hidden) + hidden[self.source])
+
+
+def test_each_seed_has_its_own_model(tmp_path):
+    lines = [f"{BASE} model={__name__}:Wired seed={seed}" for seed in range(4)]
+    stacked, expected = (make(tmp_path / each, lines, each) for each in ("auto", "false"))
+    assert [run[1] for run in stacked] == [[*map(close_to, run[1])] for run in expected]
+
+
+@pytest.mark.parametrize(("graph", "engine"), [("ring", "stacked"), ("chain", "events")])
+def test_swapping_adds_no_messages_unasked(graph, engine, tmp_path):
+    assert_same_records(tmp_path, f"{SMALL} algorithm={__name__}:Swapping topology={graph}", engine)
+
+
 def test_a_users_method_is_stacked_too(tmp_path):
     assert_same_records(tmp_path, f"{SMALL} algorithm={__name__}:Normalised topology=ring steps=60")
 
@@ -217,6 +267,7 @@ SWEEPS = [
     f"{SMALL} algorithm=noloco algorithm.period=3",  # it reads the seed
     f"{SMALL} algorithm=diloco algorithm.period=4 compression=int4",
     f"{SMALL} algorithm={__name__}:Normalised topology=ring",
+    f"{SMALL} algorithm={__name__}:Viewing",
     "launcher=simulated nodes=6 steps=40 evaluation.every_steps=1 algorithm=relaysgd topology=chain problem=quadratic "
     "evaluation.stop_at=1",
 ]
@@ -295,3 +346,13 @@ def test_a_stack_that_must_be_split_late_goes_on_from_its_checkpoints(tmp_path, 
     whole = make(tmp_path / "whole", lines)
     monkeypatch.setattr(stack.Timer, "is_due", True)
     assert make(tmp_path / "saved", lines) == whole
+
+
+@pytest.mark.slow_after_first
+@pytest.mark.parametrize("method", METHODS)
+def test_a_built_in_method_can_be_saved(method, tmp_path, monkeypatch):
+    save, saved = training.Training.save, []
+    monkeypatch.setattr(stack.Timer, "is_due", True)
+    monkeypatch.setattr(training.Training, "save", lambda *given: saved.append(save(*given)))
+    make(tmp_path, [f"{SMALL} algorithm={method}"])
+    assert all(saved[:10])

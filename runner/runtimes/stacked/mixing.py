@@ -59,6 +59,10 @@ class Gossip:
         return len({*self.P.own}) == 1 and self.P.doubly_stochastic
 
     @cached_property
+    def is_regular(self) -> bool:
+        return len({*map(len, self.P.incoming)}) == 1
+
+    @cached_property
     def ports(self) -> int:
         """The most neighbours that a worker has."""
         if (most := max(map(len, self.P.incoming))) > MOST_NEIGHBOURS:

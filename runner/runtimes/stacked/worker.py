@@ -27,6 +27,7 @@ from distsgd.runner.runtimes.stacked.steps import Deferred, Steps
 from distsgd.runner.schema import Config
 
 S = TypeVar("S")
+MOST_MESSAGE_BYTES = 2**27
 
 
 def rate_of(config: Config) -> object:
@@ -269,6 +270,7 @@ class StackedWorker:
 
     @on_matrices
     def all_gather(self, payload: tuple[Tensor, ...]) -> Started:
+        _check_size(sum(x.nbytes for x in payload) * self.size)
         every = [x.unflatten(0, (-1, self.size)).repeat_interleave(self.size, 0) for x in payload]
         return self._start(("all_gather", tuple(map(layout_of, payload))), "value", every)
 
@@ -344,15 +346,23 @@ class StackedWorker:
         return x, w * own, self._start(("push", layout_of(x), number), "shares", *received)
 
     @on_matrices
-    def swap(self, messages: Payload | list[Payload], W: Mixing) -> Started:
+    def swap(self, messages: Payload | list[Payload], W: Mixing, padded: bool = False) -> Started:
         gossip = self._gossip(number := self.script.number_of(W))
+        if not (padded or gossip.is_regular):
+            raise NotStackableError("the workers swap messages with different numbers of neighbours")
         every = messages if isinstance(messages, list) else [messages] * gossip.ports
         columns = [
             [part * torch.ones_like(gossip.own) if type(part) is float else part for part in one] for one in every
         ]
+        _check_size(sum(part.nbytes for one in columns for part in one) * 2)
         received = [*zip(*(gossip.swapped([*parts]) for parts in zip(*columns, strict=True)), strict=True)]
         layouts = tuple(layout_of(part) if part.dim() > 1 else 0.0 for part in columns[0])
         return self._start(("swap", layouts, number), "value", received)
+
+
+def _check_size(nbytes: int) -> None:
+    if nbytes > MOST_MESSAGE_BYTES:
+        raise NotStackableError(f"the messages of all workers would take {nbytes >> 20} MiB at once")
 
 
 def _means(x: Tensor, size: int) -> Tensor:
