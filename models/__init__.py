@@ -23,6 +23,7 @@ if TYPE_CHECKING:  # type checkers cannot follow `__getattr__`
     from distsgd.models.small import lenet as lenet
     from distsgd.models.small import mlp as mlp
     from distsgd.models.small import strided_cnn as strided_cnn
+    from distsgd.models.small import strided_cnn_bn as strided_cnn_bn
     from distsgd.models.transformer import gpt as gpt
 
 
@@ -46,6 +47,7 @@ MODELS = {
     "resnet20": Traits("resnet", needs_torchvision=True),
     "resnet50": Traits("resnet", needs_torchvision=True),
     "strided_cnn": Traits("small"),
+    "strided_cnn_bn": Traits("small"),
     "vgg19_cifar": Traits("cifar"),
 }
 PRETRAINED = "distsgd.runner.pretrained.pretrained"  # it needs transformers, so it is not in this package

@@ -1,4 +1,4 @@
-"""Networks without BatchNorm, small enough for a CPU: mlp, lenet and the CIFAR-10 network of the SASGD papers."""
+"""Networks small enough for a CPU: mlp, lenet, two strided networks and the CIFAR-10 network of the SASGD papers."""
 
 from collections.abc import Sequence
 
@@ -85,6 +85,21 @@ def strided_cnn(shape: Sequence[int], classes: int) -> nn.Sequential:
         nn.ReLU(),
         nn.Conv2d(8, 16, 3, stride=2),
         nn.ReLU(),
+        nn.Flatten(),
+        nn.Linear(16 * h * w, classes),
+    )
+
+
+def strided_cnn_bn(shape: Sequence[int], classes: int) -> nn.Sequential:
+    """Build `strided_cnn` with a BatchNorm after each convolution, whose shift replaces the convolution's bias.
+
+    It takes images of at least 8x8 pixels. It has 7,098 parameters for 1x28x28 and 10 classes.
+    """
+    c, h, w = check_shape("strided_cnn_bn", shape, at_least=8)
+    h, w = ((h // 2 - 1) - 1) // 2, ((w // 2 - 1) - 1) // 2  # after the 4x4 and the 3x3 convolution
+    return nn.Sequential(
+        *(nn.Conv2d(c, 8, 4, stride=2, bias=False), nn.BatchNorm2d(8), nn.ReLU()),
+        *(nn.Conv2d(8, 16, 3, stride=2, bias=False), nn.BatchNorm2d(16), nn.ReLU()),
         nn.Flatten(),
         nn.Linear(16 * h * w, classes),
     )

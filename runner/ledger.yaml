@@ -1921,3 +1921,5 @@ compression/rotated:
   _target_: algorithms.compression.rotation.Rotated
   bits: 4
   feedback: true
+model/strided_cnn_bn:
+  _target_: models.strided_cnn_bn

@@ -15,7 +15,7 @@ from distsgd.runner.studies.deviations import deviations_of, paper_setting, pape
 from distsgd.runner.studies.file_format import ON_A_CLUSTER
 
 IMAGE_OPTIMIZERS = ("adagrad", "inner_adamw", "sgd")  # defaults whose learning rates were tuned on images
-TOYS = {"mlp", "lenet", "strided_cnn", "digits"}
+TOYS = {"mlp", "lenet", "strided_cnn", "strided_cnn_bn", "digits"}
 MANY_GPUS = 8
 KEPT = ("algorithm.", "topology", "compression", "launcher", "gpus_per_node", "results_dir")  # in the advised command
 MAIN_STUDIES = {  # one of each paper, with the data that its user must provide

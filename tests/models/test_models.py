@@ -28,6 +28,7 @@ USUAL = {
     "mlp": ((1, 8, 8), 10, 64 * 64 + 64 + 64 * 10 + 10),
     "lenet": ((1, 28, 28), 10, 61_706),
     "strided_cnn": ((1, 28, 28), 10, 7_074),
+    "strided_cnn_bn": ((1, 28, 28), 10, 7_098),
     "cifar_cnn": ((3, 32, 32), 10, 506_378),  # PAPERS: SASGD's sister paper
     "resnet20": ((3, 32, 32), 10, 269_722),  # He et al., table 6: 0.27M
     "resnet18_cifar": ((3, 32, 32), 10, 11_173_962),
@@ -112,7 +113,9 @@ def test_channels_last_gives_the_same_logits(name):
         ("lenet", (1, 12, 12)),
         ("lenet", (3, 32, 20)),
         ("strided_cnn", (1, 8, 8)),
+        ("strided_cnn_bn", (1, 8, 8)),
         ("strided_cnn", (3, 31, 10)),
+        ("strided_cnn_bn", (3, 31, 10)),
         ("resnet20", (1, 8, 8)),
         ("resnet20", (1, 28, 28)),
         ("resnet18_cifar", (1, 8, 8)),
@@ -358,6 +361,7 @@ def test_a_file_explains_itself(name):
     [
         ("lenet", (1, 8, 8), "at least 12x12"),
         ("strided_cnn", (1, 7, 8), "at least 8x8"),
+        ("strided_cnn_bn", (1, 7, 8), "at least 8x8"),
         ("cifar_cnn", (1, 28, 28), "RGB images of 32x32"),
         ("cifar_cnn", (1, 32, 32), "RGB images of 32x32"),
         ("cifar_cnn", (3, 32, 33), "RGB images of 32x32"),
