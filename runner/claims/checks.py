@@ -36,7 +36,7 @@ class Check:
 
 
 _JIN_ELSEWHERE = "gossip/error_against_time gossip/assumptions gossip/nccl"
-_HIER_AVG = "hier_avg/confirmation hier_avg/systems hier_avg/time_per_iteration"
+_HIER_AVG = "hier_avg/trial hier_avg/confirmation hier_avg/systems hier_avg/time_per_iteration"
 CHECKS = {
     "sgp-speed": Check(
         "sgp/systems sgp/scaling sgp/assumptions sgp/slow_nodes",
@@ -60,8 +60,8 @@ CHECKS = {
         systems=systems.SGP,
         explanation="SGP sends fewer bytes in one hop. In our own test, a GPU that is always slow sets its pace too.",
     ),
-    "sgp-accuracy": Check("sgp/accuracy", sgp.accuracy),
-    "sgp-small": Check("sgp/accuracy", sgp.small),
+    "sgp-accuracy": Check("sgp/trial sgp/accuracy", sgp.accuracy),
+    "sgp-small": Check("sgp/trial sgp/accuracy", sgp.small),
     "jin-small": Check(
         f"gossip/trial {_JIN_ELSEWHERE}",
         gossip.small,

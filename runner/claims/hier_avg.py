@@ -1,6 +1,6 @@
 """The claims of Zhou & Cong 2019 (arXiv 1903.05133)."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 
@@ -17,10 +17,12 @@ from distsgd.runner.claims.assumptions import (
 )
 from distsgd.runner.claims.evidence import Evidence, Values
 from distsgd.runner.claims.paired import FIRST_SEED, higher
+from distsgd.runner.claims.plateau import NORMALISED, SHORT
 from distsgd.runner.errors import MissingRunsError
 
 TIMED: Named = {"ideal links": {}, **LINKS, **NCCL, **STRAGGLER, **NOISE}
-TRAINED: Conditions = {"problem": "supervised", "epochs": 12, "cost": SYSTEM_OF_2019}
+TRAINED: Conditions = SHORT | {"epochs": 12, "cost": SYSTEM_OF_2019}
+TRIAL: Conditions = TRAINED | NORMALISED
 K_AVG: Conditions = {"algorithm": "k_avg", "algorithm__period": 16}
 
 
@@ -45,18 +47,24 @@ def _iteration_s(evidence: Evidence, method: Conditions, cluster: Conditions) ->
     return evidence.measured("iteration_time_s", problem="none", **IDEAL_CLUSTER | cluster | method)
 
 
-def _faster(evidence: Evidence, sides: Named, cases: Named, first_seed: int = FIRST_SEED) -> Iterator[Answer]:
+def _of_mlp(answers: Iterable[Answer]) -> Iterator[Answer]:
+    return (replace(answer, part=f"{answer.part}, an MLP", beside=True) for answer in answers)
+
+
+def _faster(
+    evidence: Evidence, sides: Named, cases: Named, task: Conditions = TRIAL, first_seed: int = FIRST_SEED
+) -> Iterator[Answer]:
     """Test whether the first setting's learning curve is higher: over epochs, and over time in each case.
 
     The cluster does not change what these methods learn, so one training run serves all cases. Over time, the curves
     are compared until the shorter one ends.
     """
     which, trained = " against ".join(sides), evidence.from_seed(first_seed)
-    yield higher({name: trained.height(**TRAINED, **side) for name, side in sides.items()}, f"{which}, by epochs")
+    yield higher({name: trained.height(**task, **side) for name, side in sides.items()}, f"{which}, by epochs")
     for assumption, cluster in cases.items():
         seconds = {name: _iteration_s(evidence, side, cluster).mean for name, side in sides.items()}
         over_time = {
-            name: trained.height(min(seconds.values()) / seconds[name], **TRAINED, **side)
+            name: trained.height(min(seconds.values()) / seconds[name], **task, **side)
             for name, side in sides.items()
         }
         yield higher(over_time, f"{which}, by time", assumption)
@@ -64,32 +72,43 @@ def _faster(evidence: Evidence, sides: Named, cases: Named, first_seed: int = FI
 
 @under_each_cost
 def k2(evidence: Evidence, cases: Named = TIMED) -> Iterator[Answer]:
-    """The top-1 curve with K2=32 is higher than with K2=8 (K1=4, S=4), averaged over epochs or over time."""
-    return _faster(evidence, BY_K2, cases)
+    """The top-1 curve with K2=32 is higher than with K2=8 (K1=4, S=4), averaged over epochs or over time.
+
+    A convolutional network with BatchNorm trains on all of Fashion-MNIST. An MLP is shown too, by epochs.
+    """
+    yield from _faster(evidence, BY_K2, cases)
+    yield from _of_mlp(_faster(evidence, BY_K2, {}, TRAINED))
 
 
 @under_each_cost
 def k1_and_s(evidence: Evidence, cases: Named = TIMED) -> Iterator[Answer]:
     """The top-1 curve is higher with K1=4 than 8 (S=4), and with S=4 than 2 (K1=4); always K2=32.
 
-    This must hold averaged over epochs and over time. K1=16 and S=8 are shown too, from the pilot's seeds.
+    This must hold averaged over epochs and over time. A convolutional network with BatchNorm trains on all of
+    Fashion-MNIST. An MLP is shown too, and for it also K1=16 and S=8, from the pilot's seeds.
     """
     for sides in BY_K1_AND_S:
         yield from _faster(evidence, sides, cases)
+        yield from _of_mlp(_faster(evidence, sides, {}, TRAINED))
     for sides in FURTHER_APART:
         with suppress(MissingRunsError):  # scale=paper does not have them
-            yield from (replace(answer, beside=True) for answer in _faster(evidence, sides, cases, first_seed=0))
+            yield from _of_mlp(_faster(evidence, sides, cases, TRAINED, first_seed=0))
 
 
 @under_each_cost
 def against_k_avg(evidence: Evidence, cases: Named = TIMED) -> Iterator[Answer]:
     """Hier-AVG (K1=4, K2=32, S=4) has a higher top-1 than K-AVG (K=16), and takes at most 5 % longer per iteration.
 
-    Neither method reduces gradients, so overlap with the backward pass does not matter.
+    A convolutional network with BatchNorm trains on all of Fashion-MNIST. An MLP is shown too. Neither method reduces
+    gradients, so overlap with the backward pass does not matter.
     """
     trained = evidence.from_seed(FIRST_SEED)
-    top1 = {name: trained.measured("top1", **TRAINED, **side) for name, side in AGAINST_K_AVG.items()}
-    yield higher(top1, "accuracy")
+    trial, mlp = (
+        {name: trained.measured("top1", **task, **side) for name, side in AGAINST_K_AVG.items()}
+        for task in (TRIAL, TRAINED)
+    )
+    yield higher(trial, "accuracy")
+    yield from _of_mlp([higher(mlp, "accuracy")])
     for assumption, cluster in cases.items():
         times = {name: _iteration_s(evidence, side, cluster) for name, side in AGAINST_K_AVG.items()}
         hier, k_avg = times.values()

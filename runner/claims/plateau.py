@@ -9,7 +9,8 @@ from distsgd.runner.claims.assumptions import Conditions
 from distsgd.runner.claims.evidence import Evidence, Values
 from distsgd.runner.claims.paired import higher
 
-LONG: Conditions = {"problem": "supervised", "model": "strided_cnn"}  # selects the runs of the studies `trial`
+LONG: Conditions = {"problem": "supervised", "model": "strided_cnn"}  # the trials of Jin et al. and SASGD
+NORMALISED: Conditions = {"problem": "supervised", "model": "strided_cnn_bn"}  # those of SGP and Hier-AVG
 SHORT: Conditions = {"problem": "supervised", "model": "mlp"}
 LEVEL = 0.005  # a curve has levelled off if its last quarter gains less top-1 than this over the third
 

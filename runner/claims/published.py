@@ -45,7 +45,7 @@ SGP_NOTES = [
     "One number for AllReduce and one for D-PSGD are calibrated on 4 and 8 nodes, and we knew all published times.",
     "The last times per iteration are from the later SlowMo paper, which probably used NCCL. So we compare them with "
     f"an ideal ring and cost={SYSTEM_OF_2019}.",
-    "Our accuracies come from a smaller dataset and model, so no difference is shown.",
+    "Our accuracies come from a smaller dataset and the MLP of sgp/accuracy, so no difference is shown.",
 ]
 BASIS = {"text": "read", "code": "authors' code", "second": "second-hand", "assumed": "assumed"}
 RELATIVE_LOSS = (

@@ -1,8 +1,9 @@
 """The claims of Assran et al. 2019 (arXiv 1811.10792)."""
 
+import itertools
 import statistics
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from distsgd.runner.claims.answers import (
@@ -31,6 +32,7 @@ from distsgd.runner.claims.assumptions import (
     Named,
 )
 from distsgd.runner.claims.evidence import Evidence, Values
+from distsgd.runner.claims.plateau import NORMALISED, SHORT
 
 PLAIN: Conditions = IDEAL | {
     "problem": "none",
@@ -156,8 +158,8 @@ class Gap:
         return f"{self.points:.2f} points (95 % interval: {self.low:.2f} to {self.high:.2f})"
 
 
-def gap(evidence: Evidence, nodes: int) -> Gap:
-    common: Conditions = {"problem": "supervised", "nodes": nodes}
+def gap(evidence: Evidence, nodes: int, **task: Any) -> Gap:
+    common: Conditions = {"problem": "supervised", "nodes": nodes} | task
     allreduce = evidence.measured("top1", algorithm="allreduce", **common)
     sgp = evidence.measured("top1", algorithm="sgp", algorithm__overlap=0, topology="one_peer_exponential", **common)
     points, low, high = (100 * value for value in difference(allreduce, sgp))
@@ -169,21 +171,24 @@ def gap(evidence: Evidence, nodes: int) -> Gap:
 def accuracy(evidence: Evidence) -> Iterator[Answer]:
     """At 32 nodes, the top-1 of sgp is at most 1.2 percentage points below that of allreduce.
 
-    There are eight seeds, because three were inconclusive on an earlier task.
+    A convolutional network with BatchNorm trains on all of Fashion-MNIST. An MLP is shown too.
     """
-    found = gap(evidence.under(SYSTEM_OF_2019), 32)
-    yield Answer(at_most(found.low, found.high, 1.2), str(found), found.n, effects=found.effects)
+    for task in (NORMALISED, SHORT):
+        found = gap(evidence.under(SYSTEM_OF_2019), 32, **task)
+        answer = Answer(at_most(found.low, found.high, 1.2), str(found), found.n, effects=found.effects)
+        yield replace(answer, part="an MLP", beside=True) if task == SHORT else answer
 
 
 @as_list
 def small(evidence: Evidence) -> Iterator[Answer]:
     """At 4 and 8 nodes, sgp and allreduce differ in top-1 by at most two standard deviations of allreduce's runs.
 
-    There are eight seeds, because three were inconclusive on an earlier task.
+    A convolutional network with BatchNorm trains on all of Fashion-MNIST. An MLP is shown too.
     """
-    for nodes in (4, 8):
-        found = gap(evidence.under(SYSTEM_OF_2019), nodes)
+    for task, nodes in itertools.product((NORMALISED, SHORT), (4, 8)):
+        found = gap(evidence.under(SYSTEM_OF_2019), nodes, **task)
         within = -found.spread <= found.low and found.high <= found.spread
         outside = found.low > found.spread or found.high < -found.spread
         verdict: Verdict = "holds" if within else "does not hold" if outside else "undecided"
-        yield Answer(verdict, f"{found}, limit {found.spread:.2f}", found.n, f"{nodes} nodes", effects=found.effects)
+        answer = Answer(verdict, f"{found}, limit {found.spread:.2f}", found.n, f"{nodes} nodes", effects=found.effects)
+        yield replace(answer, part=f"{answer.part}, an MLP", beside=True) if task == SHORT else answer

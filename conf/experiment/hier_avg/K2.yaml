@@ -4,7 +4,7 @@ notes:
   - The paper shows training accuracy too; it is not recorded here.
   - Top-1 is measured on the mean of the learners' models, even between global averages.
   - virtual: There are eight seeds. The last five were added because three were inconclusive, so an interval that barely
-      excludes zero is weak evidence. The verdicts use the seeds of hier_avg/confirmation, which were fixed in advance.
+      excludes zero is weak evidence. The verdicts use the seeds of hier_avg/trial, which were fixed in advance.
   - virtual: Times are for cost=resnet50_v100. hier_avg/time_per_iteration has both costs, and NCCL over TCP.
 table: {by: [method], values: [top1, time_to_target_s, training_time_s]}
 target: 0.8

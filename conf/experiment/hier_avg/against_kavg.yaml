@@ -5,7 +5,7 @@ notes:
   - Top-1 is measured on the mean of the learners' models, even between global averages.
   - On CIFAR-10, Hier-AVG averages globally half as often as K-AVG. On ImageNet, both average globally every 43 steps,
     with the same epochs, learning rate and mini-batch as on CIFAR-10. These settings are unverified.
-  - virtual: These eight seeds are the pilot for hier_avg/confirmation, whose seeds the verdict uses.
+  - virtual: These eight seeds are the pilot for hier_avg/confirmation. The verdict rests on hier_avg/trial.
   - virtual: Times are for cost=resnet50_v100. hier_avg/time_per_iteration has both costs, and NCCL over TCP.
 table: {by: [method], values: [top1, time_to_target_s, training_time_s]}
 target: 0.8

@@ -6,7 +6,8 @@ notes:
     top-1 averaged over the same epochs, and over the same time. Hier-AVG and K-AVG are judged by the final top-1. Every
     run counts, even one that fails to learn. The smaller model of hier_avg/confirmation is shown beside them, and does
     not count.
-  - As in the paper (from memory), all settings use one learning rate.
+  - As in the paper (from memory), all settings use one learning rate. Tuning gave the highest rate of the grid, so a
+    higher one may be better.
   - The epochs and seeds are what 45 minutes of one core allow, with the tuning.
 table: {by: [method], values: [top1, time_to_target_s, training_time_s]}
 target: 0.85

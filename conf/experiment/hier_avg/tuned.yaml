@@ -8,6 +8,9 @@ laptop:
   algorithm=hier_avg algorithm.K1=2 algorithm.S=4 algorithm.K2=8: 4.0
   algorithm=hier_avg algorithm.K1=4 algorithm.S=2 algorithm.K2=8: 4.0
   algorithm=k_avg: 4.0
+trial_virtual:
+  ? ''
+  : 0.1
 virtual:
   algorithm=hier_avg algorithm.K1=16 algorithm.S=4 algorithm.K2=32: 0.1
   algorithm=hier_avg algorithm.K1=4 algorithm.S=2 algorithm.K2=32: 0.1

@@ -7,6 +7,7 @@ notes:
   - At the virtual scale, learning rates are tuned for each method and number of nodes. sgp with overlap uses the rate
     of sgp.
   - allreduce and sgp have eight seeds at the virtual scale, because three were inconclusive on an earlier task.
+  - virtual: The verdicts rest on sgp/trial, and show these runs beside it.
   - virtual: Times are for cost=resnet50_v100. sgp/scaling has both costs, and NCCL over TCP.
 table: {by: [method, nodes], values: [top1, epoch_time_s, training_time_s]}
 figures:

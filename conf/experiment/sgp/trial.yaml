@@ -8,6 +8,7 @@ notes:
   - As in the paper, all methods use the learning rate of AllReduce. They also share one schedule, although the paper
     had another for SGP and D-PSGD on 32 nodes.
   - D-PSGD takes its step before it averages, as in SGP's released code. No claim names it, so it has half the seeds.
+  - On 8 nodes, the interval of the difference excludes 0, although it is within the limit.
   - The epochs and seeds are what 45 minutes of one core allow, with the tuning.
 table: {by: [method, nodes], values: [top1]}
 figures:

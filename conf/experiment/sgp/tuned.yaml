@@ -3,6 +3,11 @@ laptop:
   algorithm=allreduce: 0.4
   algorithm=dpsgd: 0.8
   algorithm=sgp: 1.6
+trial_virtual:
+  nodes=16: 0.05
+  nodes=32: 0.05
+  nodes=4: 0.05
+  nodes=8: 0.05
 virtual:
   algorithm=allreduce nodes=16: 0.05
   algorithm=allreduce nodes=32: 0.025

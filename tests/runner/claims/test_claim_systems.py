@@ -79,7 +79,10 @@ def test_the_seeds_that_count_are_as_many_as_the_pilot_asks_for():
     for sides, seeds in zip([hier_avg.BY_K2, *hier_avg.BY_K1_AND_S], (21, 4, 5), strict=True):
         first, second = (evidence.height(**hier_avg.TRAINED, **side) for side in sides.values())
         assert seeds_for(pilot(first - second), SMALLEST_GAIN) == seeds
-    assert [answer.n for answer in hier_avg.k2(evidence, {}) + hier_avg.k1_and_s(evidence, {})[:2]] == [21, 4, 5]
+    evidence |= Evidence.of("hier_avg/trial_virtual", [SHOWCASE])
+    answers = hier_avg.k2(evidence, {}) + hier_avg.k1_and_s(evidence, {})[:4]
+    assert [answer.n for answer in answers if answer.beside] == [21, 4, 5]
+    assert [answer.n for answer in answers if not answer.beside] == [20, 20, 20]
     evidence = Evidence.of("diloco/virtual", [SHOWCASE])
     ratio = diloco.loss(evidence, algorithm__then__period=10) / diloco.synchronous_loss(evidence)
     asked = seeds_for([each - 1 for each in pilot(ratio)], diloco.TOLERANCE)

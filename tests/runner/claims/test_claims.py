@@ -327,8 +327,8 @@ def test_a_claim_has_a_row_of_its_own_before_those_of_its_answers() -> None:
 
 @pytest.mark.slow
 def test_a_claim_that_a_run_which_diverged_left_open_is_not_called_not_run(tmp_path: Path) -> None:
-    place = tmp_path / "showcase/runs/sgp/virtual"
-    with tarfile.open(SHOWCASE / "runs/sgp/virtual.tar.xz", "r|xz") as kept:
+    place = tmp_path / "showcase/runs/sgp/trial_virtual"
+    with tarfile.open(SHOWCASE / "runs/sgp/trial_virtual.tar.xz", "r|xz") as kept:
         kept.extractall(place, filter="data")
     for path in place.glob("*/summary.json"):
         summary = json.loads(path.read_text())
