@@ -64,8 +64,7 @@ def _faster(
     for assumption, cluster in cases.items():
         seconds = {name: _iteration_s(evidence, side, cluster).mean for name, side in sides.items()}
         over_time = {
-            name: trained.height(min(seconds.values()) / seconds[name], **task, **side)
-            for name, side in sides.items()
+            name: trained.height(min(seconds.values()) / seconds[name], **task, **side) for name, side in sides.items()
         }
         yield higher(over_time, f"{which}, by time", assumption)
 
