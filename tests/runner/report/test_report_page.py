@@ -76,7 +76,7 @@ def page(made: Path) -> str:
 @pytest.mark.slow
 def test_its_tables_are_those_of_the_showcase(made: Path) -> None:
     kept = sorted((RESULTS / "showcase/tables").glob("sgp-*.md"))
-    assert len(kept) == 9
+    assert len(kept) == 11
     for table in kept:
         assert (made / table.name).read_text() == table.read_text(), table.name
 
