@@ -270,8 +270,6 @@ def settings_told(config: Settings) -> list[str]:
             changed["optimizer.lr"] = lr
         if group not in ("algorithm", "compression"):
             changed |= _changed_in(config, group)
-    if "problem.batched" in config.typed and config.launcher.simulated and config.problem.get("batched") is False:
-        changed["problem.one_by_one"] = True  # a run from the time when that was the default lacks the key
     if (tuned := changed.pop("tuning.key", None)) and not config.tuning.trial:  # the rate is a result
         hidden = (hidden | {*RATES}) - {tuned}
         changed[tuned] = TUNE
