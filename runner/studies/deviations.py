@@ -126,6 +126,7 @@ def differences(here: Settings, paper: Settings, known: set[str] | None = None) 
         if None not in (rate, paper_rate) and rate != paper_rate:
             found.append(f"learning rate {rate:g} (scale=paper: {paper_rate:g})")
     ignored |= other_options | {"device", "backend", "optimizer.lr"}  # `resolve` fills in these three
+    ignored.add("problem.batched")  # it only changes the rounding
     values = _settings(paper)
     for key, value in _settings(here).items():
         differs = values.get(key) != value and not is_outside(key)

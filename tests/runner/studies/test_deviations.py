@@ -75,7 +75,7 @@ def test_a_difference_names_the_runs_that_it_is_of() -> None:
     study = catalogue.load("sgp/accuracy")
     found = deviations_of(study, cells_of(study, "virtual"))
     assert "epochs 12 (scale=paper: 90)" in found  # of all
-    assert "problem.batched true (scale=paper: false): 8, 16, 32 nodes" in found
+    assert not [line for line in found if "problem.batched" in line]
     [rates] = [line for line in found if line.startswith("optimizer.reference_lr 0.025")]
     assert "sgp on 32 nodes" in rates
     assert "dpsgd (order=adapt_then_combine) on 16, 32 nodes" in rates
