@@ -287,8 +287,8 @@ class Worker(Protocol):
     def swap(self, messages: Payload | list[Payload], W: Mixing, padded: bool = False) -> Handle[list[Payload]]:
         """Send each neighbour in a symmetric graph its message, or all the same one. Await it for theirs.
 
-        Both lists are in rank order. With `padded`, the result may end with messages of zeros, which then need answers
-        too. Only then can workers with different numbers of neighbours be stacked.
+        Both lists are in rank order. With `padded`, the result may end with messages of zeros, which need answers too,
+        and must not change the result. Only then can workers with different numbers of neighbours be stacked.
         """
 
     def mix_compressed(self, x: Vector, W: Mixing, onto: Vector) -> Awaitable[tuple[Vector, Vector]]:

@@ -1,7 +1,8 @@
 """A course is the numbers of one training. Runs that differ only in their cluster share it."""
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 from functools import cached_property
 from pathlib import Path
@@ -10,7 +11,8 @@ from typing import Any
 from torch import Tensor
 
 from distsgd.runner.configuration.factories import make_span
-from distsgd.runner.runs.files import Row
+from distsgd.runner.runs.files import Row, write_json
+from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.stopping import Progress
 from distsgd.runner.runtimes.stacked.learner import Learner
 from distsgd.runner.schema import Config
@@ -43,7 +45,7 @@ class Course(Learner):
         self.runs, self.task, self.lesson = runs, task, lesson
         self.known_loss = lesson.loss if lesson else None
         self.compressor = VirtualCompressor(task) if config.compression else None
-        self.progress, self.has_ended = Progress(), False
+        self.progress, self.step, self.has_ended = Progress(), 0, False
         self.outcomes = deque[Outcome]()  # those that are not recorded yet
 
     @cached_property
@@ -51,6 +53,16 @@ class Course(Learner):
         evaluator = Evaluator(self.task)
         evaluator.keep = self.keep
         return evaluator
+
+    @contextmanager
+    def evaluating(self) -> Iterator[None]:
+        """Tell the progress line, because a model that is scored in a loop may take long."""
+        files = [RunFolder(folder).evaluating_file for _, folder in self.runs]
+        for file in files:
+            write_json(file, {"step": self.step, "epoch": self.step / self.task.per_epoch})
+        yield
+        for file in files:
+            file.unlink(missing_ok=True)
 
     def keep(self, weights: Weights) -> None:
         """Save the final model, if that is wanted."""

@@ -6,15 +6,19 @@ run that cannot be stacked gets the event engine, which also reports a method's 
 
 import json
 import math
+import re
 import shutil
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from itertools import chain, pairwise
 from pathlib import Path
+from traceback import walk_tb
 from typing import TypeVar
 
 import torch
 
+from distsgd.core.conf import names
+from distsgd.core.conf.build import targets
 from distsgd.runner.cluster import make
 from distsgd.runner.configuration import code_fingerprint
 from distsgd.runner.errors import DataError
@@ -35,6 +39,7 @@ T = TypeVar("T")
 MOST_RUNS = 128  # of one process, which has two open files for each
 STACK_BYTES = 2**24  # of all iterates of a stack with several runs. A larger one would only overflow the caches
 LARGEST_BYTES = 2**29  # of one run's iterates. A method's temporary vectors are matrices of this size
+BRANCHES = re.compile(r"data-dependent control flow|calling \.item\(\)")  # as vmap says it
 MAY_DIFFER = ("seed", "split_fingerprint", "typed", "choices", *VIRTUAL_GROUPS)
 
 
@@ -77,9 +82,23 @@ def _may_stack(config: Config) -> bool:
     return make.is_predictable(config | {"code": None})
 
 
-def _needs_events(task: Task) -> bool:
-    is_large = task.config.workers * task.replicas.problem.nbytes > LARGEST_BYTES
-    return is_large or code_fingerprint.method_draws(task.config)
+def _why_events(task: Task) -> str | None:
+    if task.config.workers * task.replicas.problem.nbytes > LARGEST_BYTES:
+        return f"the workers' models take more than {LARGEST_BYTES >> 20} MiB"
+    return "the method's file uses random or numpy.random" if code_fingerprint.method_draws(task.config) else None
+
+
+def _described(error: Exception, config: Config) -> str:
+    """Name the cause, and the last line of the method that has led to it."""
+    text = f"{type(error).__name__}: {error}"
+    text = "the method branches on a tensor's value" if BRANCHES.search(text) else text
+    modules = {names.full(each).rpartition(".")[0] for each in targets([config.algorithm])}
+    own = [(frame, line) for frame, line in walk_tb(error.__traceback__) if frame.f_globals.get("__name__") in modules]
+    return text + "".join(f", at {Path(frame.f_code.co_filename).name}:{line}" for frame, line in own[-1:])
+
+
+def _say(reason: str) -> None:
+    print(f"distsgd: this run has the event engine ({reason}); see 'Keeping a method stacked' in docs/extending.md")
 
 
 def _grouped(items: Iterable[T], key: Callable[[T], Hashable]) -> list[list[T]]:
@@ -102,11 +121,13 @@ def simulate_together(runs: Sequence[Run], device: torch.device) -> None:
             trackers.enter_context(tracked(*run))
         seed_generators(config.seed, "global generators", 0)
         first = None if config.timing_only else Task(config, device)
-        if first is None or not _may_stack(config) or _needs_events(first):
-            for run in runs:
-                _by_events(run, first, device)
-            return
-        _train_all(runs, first, device)
+        if first is not None and _may_stack(config):
+            if (reason := _why_events(first)) is None:
+                _train_all(runs, first, device)
+                return
+            _say(reason)
+        for run in runs:
+            _by_events(run, first, device)
 
 
 def _train_all(runs: Sequence[Run], first: Task, device: torch.device) -> None:
@@ -136,13 +157,13 @@ def _train(stack: list[list[Run]], first: Task, device: torch.device, known: Map
         raise
     except Exception as error:
         setting = error.setting if isinstance(error, DifferentRunsError) else _numbers_of
-        reason = f"{type(error).__name__}: {error}"
+        reason = _described(error, first.config)
     left = [run for run in chain(*stack) if RunFolder(run[1]).summary() is None]
     if len(stack) > 1:
         for fewer in _grouped(left, lambda run: setting(run[0])):
             _train_all(fewer, first, device)
         return
-    print(f"distsgd: this run has the event engine, because it could not be stacked ({reason})")
+    _say(reason)
     for run in left:
         _by_events(run, first, device)
 

@@ -37,7 +37,8 @@ def _one_by_one(courses: Sequence[Course], xs: Tensor, centres: Tensor | None, l
         snapshots = {
             rank: Snapshot(x, own, centre, 0) for rank, (x, own) in enumerate(zip(xs[run], buffers, strict=True))
         }
-        rows.append(course.evaluator.evaluate(snapshots, [], last))
+        with course.evaluating():
+            rows.append(course.evaluator.evaluate(snapshots, [], last))
     return rows
 
 

@@ -98,6 +98,7 @@ class Training:
         if position == worker.progress:  # after the last step, the method may still settle
             for run, course in enumerate(self.courses):
                 if not course.has_ended:
+                    course.step = position
                     course.outcomes.append(Outcome(worker.steps.losses, run * worker.size, course.lr))
         if position >= self.evaluated.last:
             xs, centres = self._models(x)

@@ -12,6 +12,7 @@ import json, torch
 class Net(torch.nn.Linear):
     def __init__(self, num_classes):
         super().__init__(64, num_classes)
+        self.register_forward_hook(lambda *_: None)  # or the simulator would stack it, and not call it
 
     def forward(self, x):
         for path in Path().glob("results/runs/*/*/.evaluating"):

@@ -82,7 +82,7 @@ def test_the_table_of_a_sweep_has_a_row_for_a_search_without_a_rate(tmp_path):
 
 @pytest.mark.slow
 def test_real_processes_choose_the_rate_of_the_simulator(tmp_path):
-    line = f"algorithm=sgp {SMALL} nodes=2 lr=tune tuning.by=train_loss"
+    line = f"algorithm=sgp {SMALL} nodes=2 lr=tune tuning.by=train_loss problem.batched=false"
     found = []
     for launcher in ("local", "simulated"):
         (folder := tmp_path / launcher).mkdir()

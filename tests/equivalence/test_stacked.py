@@ -260,6 +260,11 @@ def test_what_needs_separate_workers_gets_the_event_engine(line, tmp_path):
     assert_same_records(tmp_path, f"{SMALL} {line}", engine="events")
 
 
+def test_the_log_names_the_line_that_needs_separate_workers(tmp_path, capsys):
+    make(tmp_path, [f"{SMALL} algorithm={__name__}:Peeking algorithm.at=norm"])
+    assert "(the method branches on a tensor's value, at test_stacked.py:" in capsys.readouterr().out
+
+
 SWEEPS = [
     f"{SMALL} algorithm=dpsgd topology=ring problem.dtype=float32 sampling=dirichlet",
     f"{SMALL} algorithm=local_sgd optimizer=plain_sgd optimizer.weight_decay=0 problem.dtype=float32",
