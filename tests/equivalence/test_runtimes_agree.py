@@ -185,8 +185,9 @@ SYNCHRONOUS = [
 
 @cache
 def composed(method: str) -> Config:
-    clipped = () if method == "decoupled_momentum" else ("optimizer.clip_norm=1",)  # whose steps are signs
-    optimizer = ("optimizer.weight_decay=0.01", *clipped)
+    # DeMo steps by signs. If it kept a whole bias, a dead unit would get the sign of a rounding error.
+    own = "algorithm.kept=4" if method == "decoupled_momentum" else "optimizer.clip_norm=1"
+    optimizer = ("optimizer.weight_decay=0.01", own)
     config = configure(f"algorithm={method}", *SMALL, "nodes=2", f"epochs={EPOCHS}", *optimizer)
     algorithm = config["algorithm"]
     for node in (algorithm, *(value for value in algorithm.values() if isinstance(value, dict))):

@@ -122,6 +122,6 @@ def test_an_interrupted_run_of_it_goes_on(name: str, record: dict[str, Any]) -> 
 @pytest.mark.parametrize("name", ["own", "own, virtual"])
 def test_a_users_own_files_run_as_they_did(name: str, record: dict[str, Any]) -> None:
     [before] = [run for run in runs() if str(run) in record["runs"][name]]
-    said(run_experiment.main, *RUNS[name], "results_dir=again")
+    said(run_experiment.main, *RUNS[name], "results_dir=again", "problem.batched=false")  # as the changelog says
     [now] = Path("again").glob("runs/*/*/config.yaml")
     assert told_then(now.parent) == told_then(before)
