@@ -63,8 +63,9 @@ def loaded(folder):
 )
 def test_the_saved_model_has_the_score_on_both_runtimes(line, of, tmp_path):
     config, real = finished(tmp_path, f"{SHORT} launcher=local {line}")
-    _, virtual = finished(tmp_path, f"{SHORT} {VIRTUAL} {line}")
-    for folder in (real, virtual):
+    _, virtual = finished(tmp_path, f"{SHORT} {VIRTUAL} {line} problem.batched=false")
+    _, stacked = finished(tmp_path, f"{SHORT} {VIRTUAL} {line}")
+    for folder in (real, virtual, stacked):
         assert_has_score(loaded(folder), folder, of)
     if not config.asynchronous:
         assert (real / "model.safetensors").read_bytes() == (virtual / "model.safetensors").read_bytes()
