@@ -21,6 +21,6 @@ def test_a_search_on_slurm_chooses_the_rate_of_the_simulator(slurm):
     assert "at the most" in first
     assert "the same command goes on" in first
     assert "round 2" in typed(f"{LINE} launcher=slurm")
-    typed(f"{LINE} launcher=simulated results_dir=simulated")
+    typed(f"{LINE} launcher=simulated problem.batched=false results_dir=simulated")
     assert results(slurm) == results(slurm.parent / "simulated")
     assert [*slurm.glob("tables/*.tex")]
