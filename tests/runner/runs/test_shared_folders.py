@@ -53,9 +53,9 @@ def restricted(folder: Path, mode: int) -> Iterator[None]:
 def test_a_note_that_cannot_be_written_fails_no_run(run):
     config, notes = run.config(), Path("results/.learnt")
     with restricted(notes, 0o555):
-        lessons.keep(config, run.path)
+        lessons.keep(config, run.path, "events")
     assert not [*notes.iterdir()]
-    lessons.keep(config, run.path)
+    lessons.keep(config, run.path, "events")
     assert len([*notes.iterdir()]) == 1
 
 
