@@ -5,7 +5,7 @@ DistsgdError
 │   ├── DataError         a data set's files are wrong
 │   └── UnreachableError  SLURM does not answer
 ├── SubmissionError       SLURM rejected a job
-│   └── LimitError        because of a limit on the number of jobs
+│   └── LimitError        but may accept fewer, or later
 ├── QueueError            SLURM did not report the state of jobs
 ├── RunFailedError        a run failed
 │   └── UnwritableError   because a file cannot be written
@@ -38,7 +38,7 @@ class SubmissionError(DistsgdError):
 
 
 class LimitError(SubmissionError):
-    """SLURM's limit on jobs is reached. It may accept fewer jobs now, or more later."""
+    """SLURM may accept fewer jobs now, or these later."""
 
 
 class QueueError(DistsgdError):

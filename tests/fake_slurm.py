@@ -28,7 +28,7 @@ cells=$(echo "$script" | sed -n 's/^#SBATCH --array=0-\\([0-9]*\\).*/\\1/p')
 cells=$((${cells:-0} + 1))
 taken=$(cat taken)
 if [ "$cells" -gt "$(cat largest)" ]; then
-    echo 'sbatch: error: Batch job submission failed: Invalid job array specification' >&2
+    cat too_large >&2
     exit 1
 fi
 if [ $((taken + cells)) -gt "$(cat most)" ]; then
@@ -56,7 +56,7 @@ class FakeSlurm:
             "sbatch": SBATCH,
             "scontrol": SCONTROL,
             "scancel": "",
-            "sinfo": "",
+            "sinfo": "cat sinfo.here",
             "srun": "",
         }
         for name, script in scripts.items():
@@ -68,6 +68,8 @@ class FakeSlurm:
             "taken": "0",
             "most": "1000",
             "largest": "1000",
+            "too_large": "sbatch: error: Batch job submission failed: Invalid job array specification",
+            "sinfo.here": "",
             "where": "",
             "asked": "",
         }.items():
@@ -75,7 +77,7 @@ class FakeSlurm:
         monkeypatch.setenv("PATH", f"{folder}:{os.environ['PATH']}")
 
     def say(self, command: str, *lines: str, cluster: str = "here") -> None:
-        """Set the answer of squeue (`4|RUNNING|None|n1|1:00`) or sacct (`4|RUNNING`)."""
+        """Set the answer of squeue (`4|RUNNING|None|n1|1:00`), sacct (`4|RUNNING`) or sinfo (`gpu|8|idle`)."""
         (self.folder / f"{command}.{cluster}").write_text("".join(f"{line}\n" for line in lines))
 
     def asked(self, command: str) -> list[str]:

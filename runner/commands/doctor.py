@@ -88,6 +88,8 @@ def torch() -> Iterator[Finding]:
         variables.check_torch()
         import torch
         import torchvision
+
+        from distsgd.runner.machine import devices
     except ConfigError as error:
         yield Finding("failed", str(error))
         return
@@ -100,13 +102,17 @@ def torch() -> Iterator[Finding]:
         return
     yield Finding("ok", versions)
     if gpus := Counter(map(torch.cuda.get_device_name, range(torch.cuda.device_count()))):
-        yield Finding("ok", f"GPUs: {', '.join(f'{count} x {name}' for name, count in gpus.items())}, CUDA {cuda}")
+        unusable = dict(filter(None, map(devices.without_kernels, range(torch.cuda.device_count()))))
+        yield from (Finding("failed", f"GPUs: {problem}", remedy) for problem, remedy in unusable.items())
+        if not unusable:
+            yield Finding("ok", f"GPUs: {', '.join(f'{count} x {name}' for name, count in gpus.items())}, CUDA {cuda}")
         if torch.distributed.is_nccl_available():
             yield Finding("ok", f"NCCL {'.'.join(map(str, torch.cuda.nccl.version()))}")
         else:
             yield Finding("warning", "NCCL: missing from this torch", "install torch's CUDA build, or use backend=gloo")
     elif shutil.which("nvidia-smi"):
         driver = f"check CUDA_VISIBLE_DEVICES, and that `nvidia-smi` shows CUDA {cuda} or newer"
+        driver += f"; for a driver with CUDA 12, {devices.OLDER_BUILD}" * str(cuda).startswith("13")
         remedy = driver if cuda else "this torch is built for CPUs only; install a CUDA build"
         yield Finding("warning", "GPUs: nvidia-smi is installed, but torch finds no GPU", remedy)
     else:
@@ -220,7 +226,7 @@ def slurm() -> Iterator[Finding]:
     try:
         yield Finding("ok", f"submitit {metadata.version('submitit')}")
     except metadata.PackageNotFoundError:
-        yield Finding("failed", "submitit: is not installed", "pip install 'submitit>=1.5'")
+        yield Finding("failed", "submitit: is not installed", "pip install -U submitit")
 
 
 def data_sets() -> Iterator[Finding]:

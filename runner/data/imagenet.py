@@ -1,6 +1,7 @@
 """ImageNet-1k (Russakovsky et al. 2015, arXiv:1409.0575), or your own images, with one folder per class."""
 
 import copy
+import math
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import closing
@@ -22,7 +23,7 @@ from distsgd.runner.data.fingerprint import completed, examined, of_listing
 from distsgd.runner.data.folders import Listing, held_images, listed, with_classes
 from distsgd.runner.data.loading import Pixels, Reader, Readers, Source, Stream
 from distsgd.runner.data.packed import Pack, Part, is_packed
-from distsgd.runner.data.sampling import QueuedBatches, Sampler
+from distsgd.runner.data.sampling import Sampler
 from distsgd.runner.errors import DataError, require
 from distsgd.runner.machine.devices import on_device
 
@@ -185,16 +186,15 @@ class ImageFolders:
         def select(draw: int) -> tuple[int, list[int]]:
             return sampler.epoch_of(draw), sampler.indices(rank, draw).tolist()
 
-        prefetch = not isinstance(sampler, QueuedBatches)  # with a shared queue, a worker's next batch is unknown
-        labels = self.train_labels
-        return Stream(self._readers, self._training, select, labels, self.finish, self._device, seed, prefetch)
+        labels, last = self.train_labels, getattr(sampler, "last_draw", math.inf)
+        return Stream(self._readers, self._training, select, labels, self.finish, self._device, last, seed)
 
     def test_batches(self, batch_size: int, part: int = 0, parts: int = 1) -> Iterator[Batch]:
         ranges = batch_ranges(self.test_size, batch_size, part, parts)
-        batches = {number: (0, indices) for number, indices in enumerate(ranges)}
-        labels = torch.from_numpy(self._listing.val.labels)
-        with closing(Stream(self._readers, "val", batches.get, labels, self.finish, self._device)) as stream:
-            yield from map(stream, batches)
+        labels, last = torch.from_numpy(self._listing.val.labels), len(ranges) - 1
+        stream = Stream(self._readers, "val", lambda draw: (0, ranges[draw]), labels, self.finish, self._device, last)
+        with closing(stream):
+            yield from map(stream, range(len(ranges)))
 
     def finish(self, pixels: Pixels, labels: Tensor) -> Batch:
         """Move a batch to the device as bytes, and normalise it there. `Boxes` are scaled and flipped first."""

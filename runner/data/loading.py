@@ -102,9 +102,9 @@ class Readers:
         return pending < depth and self.images_ahead * self.image_bytes < AHEAD_BYTES
 
     def request(
-        self, source: str, seed: int, epoch: int, numbers: Sequence[int], pinned: bool, least: int = 1
+        self, source: str, seed: int, epoch: int, numbers: Sequence[int], device: torch.device, least: int = 1
     ) -> Callable[[], Pixels]:
-        """Divide a batch among the processes, in parts of at least `least` images.
+        """Divide a batch for a device among the processes, in parts of at least `least` images.
 
         Return a function that waits for its pixels.
         """
@@ -117,12 +117,14 @@ class Readers:
                 self._pool.submit(_read, source, seed, epoch, numbers[at : at + share], place[at * self.most_bytes])
                 for at in range(0, len(numbers), share)
             ]
-        return self._threads.submit(self._collect, parts, place, pinned).result
+        return self._threads.submit(self._collect, parts, place, device).result
 
-    def _collect(self, parts: Sequence[Future["_Written"]], place: range, pinned: bool) -> Pixels:
+    def _collect(self, parts: Sequence[Future["_Written"]], place: range, device: torch.device) -> Pixels:
         """Wait until the loaders have written a batch, and copy it into a new tensor."""
         with self._reporting_kills():
             written = [part.result() for part in parts]  # after an error, `place` stays reserved for the other parts
+        if pinned := device.type == "cuda":
+            torch.cuda.set_device(device)  # a new thread is on GPU 0, and pinning there would make a context on it
         pixels = torch.empty(sum(len(each.place) for each in written), dtype=torch.uint8, pin_memory=pinned)
         self._handover.take(place, pixels.numpy(), [each.place for each in written])
         if sizes := [size for each in written for size in each.boxes]:
@@ -146,12 +148,12 @@ class Stream:
 
     readers: Readers
     source: str
-    select: Callable[[int], tuple[int, Sequence[int]] | None]  # draw -> its epoch and images; None after the last
+    select: Callable[[int], tuple[int, Sequence[int]]]  # draw -> its epoch and images
     labels: Tensor  # one for each image of the source
     finish: Callable[[Pixels, Tensor], Batch]  # turns pixels and their labels into a batch on `device`
     device: torch.device
+    last_draw: float  # later batches are read only on demand, because a started read cannot be stopped
     seed: int = 0
-    prefetch: bool = True
 
     def __post_init__(self) -> None:
         self._next = 0
@@ -167,15 +169,15 @@ class Stream:
     def __call__(self, draw: int) -> Batch:
         with self.readers.lock:
             self._join()
-            if draw != self._next or not self._pending:
+            for _ in range(self._next, min(draw, self._next + len(self._pending))):  # the worker has skipped these
+                self._pop()
+            if draw < self._next or not self._pending:
                 self._drop_pending()
                 self._request(draw)
             self._next = draw + 1
-            wait_for_pixels, numbers = self._pending.popleft()
-            self.readers.images_ahead -= len(numbers)
-            while self.prefetch and self.readers.may_prefetch(len(self._pending)):
-                if not self._request(self._next + len(self._pending), LEAST_AHEAD):
-                    break
+            wait_for_pixels, numbers = self._pop()
+            while self._next + len(self._pending) <= self.last_draw and self.readers.may_prefetch(len(self._pending)):
+                self._request(self._next + len(self._pending), LEAST_AHEAD)
         return self.finish(wait_for_pixels(), self.labels[list(numbers)])
 
     def close(self) -> None:
@@ -192,19 +194,19 @@ class Stream:
             # That must happen before the pool's queue closes, at priority 10.
             self._leave = Finalize(self, self.readers.leave, exitpriority=100)
 
-    def _request(self, draw: int, least: int = 1) -> bool:
-        """Start reading a batch. Return False if there is no such batch."""
-        if (selected := self.select(draw)) is None:
-            return False
-        epoch, numbers = selected
+    def _request(self, draw: int, least: int = 1) -> None:
+        epoch, numbers = self.select(draw)
         self.readers.images_ahead += len(numbers)
-        pixels = self.readers.request(self.source, self.seed, epoch, numbers, self.device.type == "cuda", least)
+        pixels = self.readers.request(self.source, self.seed, epoch, numbers, self.device, least)
         self._pending.append((pixels, numbers))
-        return True
+
+    def _pop(self) -> tuple[Callable[[], Pixels], Sequence[int]]:
+        self.readers.images_ahead -= len(self._pending[0][1])
+        return self._pending.popleft()
 
     def _drop_pending(self) -> None:
-        self.readers.images_ahead -= sum(len(numbers) for _, numbers in self._pending)
-        self._pending.clear()
+        while self._pending:
+            self._pop()
 
 
 _sources: Mapping[str, Reader]  # these two are set in each loader process

@@ -6,6 +6,7 @@ A draw is the number of a rank's batch. It counts from 0 over the whole run and 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from functools import cached_property, lru_cache
+from typing import Any
 
 import numpy as np
 import torch
@@ -77,6 +78,23 @@ class GlobalBatches(Sampler):
         return self._permutation(epoch)[first:end].long()
 
 
+class Limited(Sampler):
+    """The same sampler, for somebody who takes only its first draws. Loaders do not read ahead past `last_draw`."""
+
+    def __init__(self, base: Sampler, draws: int) -> None:
+        self.base = base
+        self.last_draw = draws - 1
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(super().__getattribute__("base"), name)
+
+    def epoch_of(self, draw: int) -> int:
+        return self.base.epoch_of(draw)
+
+    def indices(self, rank: int, draw: int) -> Tensor:
+        return self.base.indices(rank, draw)
+
+
 class QueuedBatches(Sampler):
     """Puts the batches of all W workers into one shared queue. Each worker has `per_worker` processes.
 
@@ -86,6 +104,7 @@ class QueuedBatches(Sampler):
     def __init__(self, base: Sampler, per_worker: int) -> None:
         self.base, self.per_worker, self.workers = base, per_worker, base.ranks // per_worker
         self.iterations_per_epoch = base.iterations_per_epoch * self.workers
+        self.last_draw = -1  # a worker's next batch is unknown, so none is read ahead
 
     def indices(self, rank: int, draw: int) -> Tensor:
         turn, worker = divmod(draw, self.workers)

@@ -98,9 +98,10 @@ class Listed(Sampler):
         self.ranks = 1
         self.batch_size = len(batches[0])
         self.iterations_per_epoch = len(batches)
+        self.last_draw = len(batches) - 1  # see `Limited`
 
     def indices(self, rank: int, draw: int) -> Tensor:
-        return self.batches[draw % len(self.batches)]  # a loader asks beyond the end
+        return self.batches[draw % len(self.batches)]  # a user's loader may ask beyond the end
 
 
 class Renumbered(Sampler):

@@ -28,14 +28,16 @@ CLEAN_UP = re.compile(r"Terminating StepId|Job step aborted|forcing job terminat
 TASKS = re.compile(r"^srun: error: (\S+): tasks? ([\d,-]+): (.+)$", re.MULTILINE)
 EXIT_CODE = re.compile(r"Exited with exit code (\d+)")
 SIGNALS = {"Killed": "was killed by SIGKILL", "Segmentation fault": "died of a segmentation fault (SIGSEGV)"}
-OUT_OF_MEMORY = re.compile(r"oom[-_ ]kill|OOM Killed|[Ee]xceeded (job )?memory limit|Out Of Memory")
+OUT_OF_MEMORY = re.compile(r"oom[-_ ]kill|OOM Killed|[Ee]xceeded (job |virtual )?memory limit|Out Of Memory")
 NODE_FAILURE = re.compile(r"DUE TO NODE FAILURE|UNCORRECTABLE MEMORY ERROR|Node failure on (\S+)")
 LOST_NODE = re.compile(r"^srun: error: Node failure on .*$", re.MULTILINE)
 CANCELLED = r"\*\*\* {} \S+ ON \S+ CANCELLED AT \S+( DUE to SIGNAL [^*]+)? \*\*\*"  # SLURM 25.05 added the signal
 JOB_CANCELLED, STEP_CANCELLED = (re.compile(CANCELLED.format(what)) for what in ("JOB", "STEP"))
 MAY_REQUEUE = re.compile(f"{NODE_FAILURE.pattern}|DUE TO PREEMPTION|DUE TO JOB REQUEUE")
-ERROR = re.compile(r"^(srun|slurmstepd\S*): (?:error|fatal): (.+)$", re.MULTILINE)
-TASK_LINE = re.compile(r"^(?!srun: |slurmstepd|submitit |distsgd: ).*\S.*$", re.MULTILINE)
+# The node's daemon begins its lines with its name, or since SLURM 25.05 with a time. Those with stars announce an end.
+DAEMON = re.compile(r"^(?:slurmstepd\S*:|\[[^\]\n]*\]) (?=(?:error|fatal): )", re.MULTILINE)
+ERROR = re.compile(r"^(srun|slurmstepd): (?:error|fatal): (?!\*\*\*)(.+)$", re.MULTILINE)
+TASK_LINE = re.compile(r"^(?!srun: |slurmstepd: error: \*\*\*|submitit |distsgd: ).*\S.*$", re.MULTILINE)
 LAST_LINES = 5
 
 
@@ -67,7 +69,7 @@ def verdict(folder: Path, log: Path, job: str, states: set[str], since: float) -
         return "interrupted", Failure(f"node failure: a node of job {job} did not boot")
     if refused := NOT_REQUEUED.search(text):
         return "interrupted", Failure(not_again(job, refused[1]))
-    if causes := failures.causes(reports):
+    if (causes := failures.causes(reports)) and not _began_with_a_kill(outputs):
         return "failed", failures.raised(causes[0])
     if "TIMEOUT" in states or "DUE TO TIME LIMIT" in text:
         return "interrupted", Failure(f"time limit: job {job} ran out of time")
@@ -78,6 +80,9 @@ def verdict(folder: Path, log: Path, job: str, states: set[str], since: float) -
     if "CANCELLED" in states or JOB_CANCELLED.search(text):
         return "interrupted", Failure(f"job {job} was cancelled")
     if STEP_CANCELLED.search(text) and not _failed_before_clean_up(outputs):
+        before = ERROR.finditer(CLEAN_UP.split(outputs.get(0, ""))[0])
+        if error := next((each for each in before if each[1] == "srun"), None):  # it could not start all tasks
+            return "failed", _unexplained(job, error, text)
         return "interrupted", Failure(f"the tasks of job {job} were cancelled")
     if first := _first_task(run, outputs, {report["rank"] for report in reports}):
         return "failed", first
@@ -85,9 +90,15 @@ def verdict(folder: Path, log: Path, job: str, states: set[str], since: float) -
         return "failed", failures.raised(reports[0])
     if "COMPLETED" in states:
         return "failed", Failure(failures.NO_SUMMARY)
+    return "failed", _unexplained(job, ERROR.search(text), text)
+
+
+def _unexplained(job: str, error: re.Match[str] | None, text: str) -> Failure:
+    """Quote SLURM's `error` about a job in which no task has failed, or else the last words of the batch script."""
+    why = f"with: {own[-1].strip()}" if (own := TASK_LINE.findall(text)) else "for an unknown reason"
+    why = f"and {error[1]} says: {error[2]}" if error else why
     lines = [line for line in text.splitlines() if line.strip()][-LAST_LINES:]
-    why = f"and {error[1]} says: {error[2]}" if (error := ERROR.search(text)) else "for an unknown reason"
-    return "failed", Failure("\n".join([f"job {job} ended {why} (see experiments logs --submission)", *lines]))
+    return Failure("\n".join([f"job {job} ended {why} (see experiments logs --submission)", *lines]))
 
 
 def _last_attempt(log: Path, job: str, since: float) -> dict[int, str]:
@@ -96,7 +107,7 @@ def _last_attempt(log: Path, job: str, since: float) -> dict[int, str]:
     for path in log.glob(f"{job}_*_log.err"):
         task = path.name.removeprefix(f"{job}_").removesuffix("_log.err")
         if task.isdigit():
-            text = path.read_text(encoding="utf-8", errors="replace")
+            text = DAEMON.sub("slurmstepd: ", path.read_text(encoding="utf-8", errors="replace"))
             earlier = [end for end in ENDED_AT.finditer(text) if datetime.fromisoformat(end[1]).timestamp() < since]
             outputs[int(task)] = text[max((mark.end() for mark in (*BEGINS.finditer(text), *earlier)), default=0) :]
     if GOES_ON.search(outputs.get(0, "")):
@@ -121,6 +132,20 @@ def _failed_before_clean_up(outputs: dict[int, str]) -> list[tuple[str, str, str
     return TASKS.findall(CLEAN_UP.split(outputs.get(0, ""), maxsplit=1)[0])
 
 
+def _began_with_a_kill(outputs: dict[int, str]) -> bool:
+    """Return whether the first task to end was killed from outside. No other rank's exception can have caused that."""
+    first = [how for _, _, how in _failed_before_clean_up(outputs)][:1]
+    return any(how.startswith(("Killed", "Out Of Memory")) for how in first) and not GOES_ON.search(outputs[0])
+
+
+def _last_words(output: str) -> list[str]:
+    """Return a task's last lines. They include the daemon's, which tells why it could not start Python."""
+    lines = TASK_LINE.findall(CLEAN_UP.split(output)[0]) or TASK_LINE.findall(output)
+    if "Traceback (most recent call last)" in output:
+        lines = [line for line in TASK_LINE.findall(output) if not line.startswith("slurmstepd: ")]
+    return lines[-failures.LAST_LINES :]
+
+
 def _first_task(run: RunFolder, outputs: dict[int, str], disconnected: set[int]) -> Failure | None:
     """Describe the task that most likely failed first. A signal is usually a cause, and an exit code a consequence."""
     failed, config = _failed_before_clean_up(outputs) or TASKS.findall(outputs.get(0, "")), _readable_config(run)
@@ -131,7 +156,7 @@ def _first_task(run: RunFolder, outputs: dict[int, str], disconnected: set[int])
                 continue
             who = f"task {task}" if rank is None else f"rank {rank}"
             if code := EXIT_CODE.match(how):  # errors during start-up are in the task's output, not in the rank's log
-                lines = TASK_LINE.findall(outputs.get(task, ""))[-failures.LAST_LINES :]
+                lines = _last_words(outputs.get(task, ""))
                 why = f": {lines[-1].strip()}" if lines else ", without an exception"
                 return Failure("\n".join([f"{who} ended with exit code {code[1]}{why}", *lines]), rank)
             died = next((words for name, words in SIGNALS.items() if how.startswith(name)), f"died: {how}")

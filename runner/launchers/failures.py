@@ -13,7 +13,10 @@ from distsgd.runner.runs.files import Row, read_json
 LAST_LINES = 15
 NO_SUMMARY = "all processes ended, but none wrote summary.json"
 # What gloo, NCCL and the store raise when another rank has died.
-LOST_CONNECTION = re.compile("(closed|reset) by peer|[Bb]roken pipe|Socket closed|remote process exited|recvBytes")
+LOST_CONNECTION = re.compile(
+    "(closed|reset) by peer|[Bb]roken pipe|Socket closed|peer closed the connection|Connection was likely closed"
+    "|The client socket has|[Gg]loo.*Connection refused|remote (process exit|error detected)|communicator was aborted"
+)
 
 
 class Failure(NamedTuple):

@@ -19,6 +19,7 @@ import torch
 from distsgd.core.conf import secrets
 from distsgd.runner.configuration import provenance, run_variables
 from distsgd.runner.errors import DataError, HaltedError, RunFailedError, UnwritableError
+from distsgd.runner.machine.devices import without_kernels
 from distsgd.runner.machine.halting import SIGNALS
 from distsgd.runner.machine.lifeline import die_with_parent
 from distsgd.runner.machine.memory import keep_freed_memory
@@ -163,6 +164,8 @@ def _device(config: Config) -> torch.device:
             f"device=cuda: torch sees no GPU on {platform.node()}; request GPU nodes, or use device=cpu"
         )
     device = torch.device("cuda", int(os.environ["LOCAL_RANK"]) % torch.cuda.device_count())
+    if unusable := without_kernels(device.index):
+        raise RunFailedError(f"device=cuda: on {platform.node()}, {'; '.join(unusable)}")
     torch.cuda.set_device(device)
     return device
 

@@ -1,7 +1,7 @@
 """Machines find each other through a run's folder, if they share it.
 
 Node 0 owns the folder, and the others answer in `log/`. That is how `gate.py` learns that they share it.
-On SLURM, rank 0 writes its address to `log/`, and the other tasks wait for it.
+On SLURM, rank 0 writes its names and addresses to `log/`, and the other tasks wait for it.
 """
 
 import contextlib
@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from distsgd.core.elastic.rendezvous import Rendezvous
+from distsgd.core.real import interfaces
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.runs.files import Row, read_json, write_json
 from distsgd.runner.runs.folder import RunFolder
@@ -53,17 +54,19 @@ def forget_answers(folder: Path, nodes: Iterable[int]) -> None:
         _answer_file(folder, node).unlink(missing_ok=True)
 
 
-def publish_address(folder: Path, attempt: Row, host: str) -> None:
-    write_json(RunFolder(folder).log_folder / ADDRESS, {"attempt": attempt, "host": host})
+def publish_address(folder: Path, attempt: Row, names: Sequence[str]) -> None:
+    about = {"attempt": attempt, "names": names, "addresses": [*interfaces.addresses()]}
+    write_json(RunFolder(folder).log_folder / ADDRESS, about)
 
 
 def wait_for_address(folder: Path, attempt: Row, config: Config) -> str:
-    """Return the host of rank 0. Ignore an address that an earlier attempt left in the folder."""
+    """Return an address at which this task reaches rank 0. Ignore what an earlier attempt left in the folder."""
     path = RunFolder(folder).log_folder / ADDRESS
     for _ in _polls(path.parent, config):
         published = read_json(path) or {}
         if published.get("attempt") == attempt:
-            return str(published["host"])
+            hints = [*published["names"], os.environ.get("SLURM_LAUNCH_NODE_IPADDR", "")]  # srun is often with rank 0
+            return interfaces.address_of(published["addresses"], hints)
     raise RunFailedError(
         f"rank 0 did not write its address to {path} within launcher.timeout_s={config.launcher.timeout_s}; "
         "check that its task started and that all nodes share results_dir"

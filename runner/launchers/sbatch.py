@@ -7,11 +7,11 @@ import re
 import shlex
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from distsgd.runner.configuration.slurm_settings import minutes
 from distsgd.runner.errors import ConfigError, LimitError, QueueError, SubmissionError, UnreachableError
 from distsgd.runner.launchers.queue import output_of
 from distsgd.runner.launchers.slurm_environment import asked, default, fresh
@@ -20,7 +20,7 @@ TIMEOUT_S = 60.0
 UNREACHABLE = r"unable to contact|connect failure|connection|configuration source|timed out"
 CAUSES = (  # a pattern in sbatch's message, the parameter to blame, and the remedy
     (r"job array spec", "", "the job array is too large; see MaxArraySize in `scontrol show config`"),
-    (r"temporarily", "", "the queue is full; try again later"),
+    (r"temporarily|MaxJobCount", "", "the queue is full; try again later"),
     (r"violates|limit reached|quota", "", "ask for less (nodes, launcher.time), or wait until other jobs are done"),
     (r"account", "account", "`sacctmgr show associations user=$USER` lists your accounts"),
     (r"partition", "partition", "sinfo lists the partitions"),
@@ -40,16 +40,10 @@ CAUSES = (  # a pattern in sbatch's message, the parameter to blame, and the rem
 )
 NODE_RESOURCES = ("ntasks_per_node", "cpus_per_task", "mem", "gpus_per_node", "gres", "constraint", "nodelist")
 PREFIXES = re.compile(r"^(sbatch: |error: |allocation failure: |Batch job submission failed: )+")
-NODES_UNAVAILABLE = re.compile("configuration is not available|busy|DOWN|DRAINED|reserved", re.IGNORECASE)
+NODES_UNAVAILABLE = re.compile("not available|busy|DOWN|DRAINED|reserved", re.IGNORECASE)
 UP = {"idle", "mix", "alloc", "comp"}
-# Too many jobs: MaxSubmitJobs of a user, account or QOS, MaxArraySize, or MaxJobCount.
-LIMIT = re.compile(r"submit\w*limit|submit limit|job array spec|accept job|resource temporarily", re.IGNORECASE)
-
-
-class Partition(NamedTuple):
-    limit: str  # 1-00:00:00 or infinite
-    nodes: int
-    all_up: bool
+# Too many jobs for now: MaxSubmitJobs of a user, account or QOS, or MaxJobCount.
+LIMIT = re.compile(r"submit\w*limit|submit limit|MaxJobCount|accept job|resource temporarily", re.IGNORECASE)
 
 
 class Submitted(NamedTuple):
@@ -72,9 +66,14 @@ def submit(
     from submitit.core.utils import FailedJobError, FailedSubmissionError
     from submitit.slurm.slurm import SlurmExecutor
 
-    accepted, output = _test_only(script(folder, len(tasks), parameters, python), parameters)
-    if not accepted and LIMIT.search(output):  # a real submission would keep trying for two minutes
-        raise LimitError(explain(output, parameters))
+    def refusal(error: ConfigError) -> SubmissionError:
+        may_take_fewer = len(tasks) > 1 and not isinstance(error, UnreachableError)
+        return (LimitError if may_take_fewer or LIMIT.search(str(error)) else SubmissionError)(str(error))
+
+    try:  # if the queue is full, a real submission keeps trying for two minutes
+        check(script(folder, len(tasks), parameters, python), parameters)
+    except ConfigError as error:
+        raise refusal(error) from error
     clusters: list[str] = []
     read_id = SlurmExecutor._get_job_id_from_submission_command
 
@@ -89,40 +88,31 @@ def submit(
         with fresh(parameters), contextlib.redirect_stderr(io.StringIO()):  # submitit also prints errors
             ids = [str(job.job_id) for job in executor.submit_array(list(tasks))]
     except (FailedJobError, FailedSubmissionError, OSError) as error:
-        raise (LimitError if LIMIT.search(str(error)) else SubmissionError)(explain(str(error), parameters)) from error
+        raise refusal(rejection(str(error), parameters)) from error
     finally:
         SlurmExecutor._get_job_id_from_submission_command = staticmethod(read_id)  # type: ignore[method-assign]
     return Submitted(ids, clusters[0] if clusters else None)
 
 
 def check(text: str, parameters: dict[str, Any]) -> str:
-    """Return when and where a script would start. Raise `ConfigError` if SLURM would reject it or never start it."""
-    partitions = _partitions(parameters)
-    nodes, limits = [each.nodes for each in partitions.values()], [each.limit for each in partitions.values()]
-    all_up = all(each.all_up for each in partitions.values())
-    where = f"partition {', '.join(partitions)} of this cluster"
-    if nodes and parameters["nodes"] > max(nodes):
-        problem = f"the job needs {parameters['nodes']}, but {where} has {max(nodes)}"
-        raise ConfigError("nodes", ..., problem, "use fewer, or change launcher.partition")
-    if limits and all(limit[:1].isdigit() for limit in limits) and not parameters["qos"]:  # a QOS may allow more
-        time, longest = parameters["time"] or 0, max(minutes(limit) or 0 for limit in limits)
-        if time > longest:
-            remedy = "use less time, or another partition"
-            raise ConfigError("launcher.time", f"{time} minutes", f"{where} allows {longest}", remedy)
+    """Return when and where SLURM would start a script. Raise `ConfigError` if it says that it would not.
+
+    Only SLURM knows to which partition a site sends a job, and which limits apply. But its test counts only the nodes
+    that are up. So if some are down, and a partition is large enough, the real submission decides.
+    """
     accepted, output = _test_only(text, parameters)
     if accepted:
         return _one_line(output)
-    if NODES_UNAVAILABLE.search(output) and not all_up:  # only the test fails; the job would wait for the nodes
-        return explain(output, parameters)
-    raise _rejection(output, parameters)
-
-
-def test(text: str, parameters: dict[str, Any]) -> str:
-    """Return when and where a script would start. Raise `SubmissionError` if sbatch would not accept it now."""
-    accepted, output = _test_only(text, parameters)
-    if not accepted:
-        raise (LimitError if LIMIT.search(output) else SubmissionError)(explain(output, parameters))
-    return _one_line(output)
+    if NODES_UNAVAILABLE.search(output):
+        sizes, all_up = _partitions(parameters)
+        if sizes and parameters["nodes"] > max(sizes.values()):
+            largest = max(sizes, key=lambda name: sizes[name])
+            problem = f"the job needs {parameters['nodes']}, but partition {largest} has {sizes[largest]}"
+            problem += f", and sbatch says: {_one_line(output)}"
+            raise ConfigError("nodes", ..., problem, "use fewer, or change launcher.partition")
+        if not (sizes and all_up):
+            return f"{_one_line(output)}; some nodes may be down, and the job would wait for them"
+    raise rejection(output, parameters)
 
 
 def _test_only(text: str, parameters: dict[str, Any]) -> tuple[bool, str]:
@@ -136,12 +126,8 @@ def _test_only(text: str, parameters: dict[str, Any]) -> tuple[bool, str]:
     return done.returncode == 0, done.stderr
 
 
-def explain(said: str, parameters: dict[str, Any]) -> str:
+def rejection(output: str, parameters: dict[str, Any]) -> ConfigError:
     """Turn sbatch's error output into one line with the setting to blame and a remedy."""
-    return str(_rejection(said, parameters))
-
-
-def _rejection(output: str, parameters: dict[str, Any]) -> ConfigError:
     problem = f"sbatch says: {_one_line(output) or 'nothing'}"
     key, remedy = next((key, remedy) for cause, key, remedy in CAUSES if re.search(cause, problem, re.IGNORECASE))
     kind = UnreachableError if re.search(UNREACHABLE, output, re.IGNORECASE) else ConfigError
@@ -158,15 +144,14 @@ def _one_line(output: str) -> str:
     return "; ".join(dict.fromkeys(line for line in lines if line and not line.startswith("Try ")))
 
 
-def _partitions(parameters: dict[str, Any]) -> dict[str, Partition]:
-    """Return the partitions in which a job may run, by name."""
+def _partitions(parameters: dict[str, Any]) -> tuple[Counter[str], bool]:
+    """Return the sizes of the partitions that the job names, or else of all, and whether all their nodes are up."""
     wanted = {option: asked(parameters, option) or default(option) for option in ("partition", "clusters")}
     flags = [f"--{option}={value}" for option, value in wanted.items() if value]
-    found: dict[str, Partition] = {}
+    sizes, states = Counter[str](), set()
     with contextlib.suppress(QueueError), fresh(parameters):
-        for line in output_of(["sinfo", "--noheader", "--format=%P|%l|%D|%t", *flags], TIMEOUT_S).splitlines():
-            name, limit, count, state = (line.strip().split("|") + [""] * 4)[:4]  # one line per partition and state
-            if count.isdigit() and (wanted["partition"] or name.endswith("*")):  # * marks the default partition
-                _, nodes, all_up = found.get(name.rstrip("*"), (limit, 0, True))
-                found[name.rstrip("*")] = Partition(limit, nodes + int(count), all_up and state in UP)
-    return found
+        lines = output_of(["sinfo", "--all", "--noheader", "--format=%P|%D|%t", *flags], TIMEOUT_S)
+        for name, count, state in re.findall(r"^([^|*\n]+).*\|(\d+)\|(\S+)", lines, re.MULTILINE):
+            sizes[name] += int(count)
+            states.add(state)
+    return sizes, states <= UP

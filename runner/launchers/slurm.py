@@ -39,6 +39,7 @@ from distsgd.runner.schema import Cell, Config
 SUBMISSIONS = "runs/.slurm"  # below results_dir
 MOST_CELLS = 500  # per array; SLURM's MaxArraySize is 1,001 by default, and each run's lock is an open file
 MOST_NAMED = 20  # if more runs are rejected, they are only counted
+NEVER_STARTS = re.compile(r"Partition(Config|\w+Limit)|BadConstraints|\w+PerJob\w*")  # squeue's reasons
 LATER = "type the same command again later to submit only what is missing"
 # With `--export=NONE` a job reads the user's profile, which may set these variables. SLURM_JWT is a login token that
 # only sbatch needs: srun does not work with it, and it expires while the job waits.
@@ -106,10 +107,20 @@ def submit(cells: list[Cell], console: Console) -> int:
     accepted = [_add_workers(workers[0], console) for workers in lacking.values()]
     accepted += [_submit_array(array, console) for array in arrays]
     if submitted := [run for array in (*lacking.values(), *arrays) for run in array if jobs.of(run.folder)]:
+        _tell_held(submitted, console)
         results, identity = submitted[-1].results_dir, submitted[-1].folder.name
         flag = "" if results == Path("results").absolute() else f" --results-dir {shlex.quote(str(results))}"
         say(console, f"follow: experiments status{flag}, experiments logs {identity}{flag}")
     return 0 if all(accepted) else 1
+
+
+def _tell_held(submitted: list[Placed], console: Console) -> None:
+    """SLURM may accept a job that exceeds its partition's limits, and then never starts it."""
+    waiting = jobs.settle((run.folder for run in submitted), lambda _: None).values()
+    for reason in sorted({job.reason for job in waiting if NEVER_STARTS.fullmatch(job.reason)}):
+        ids = shorten([job.id for job in waiting if job.reason == reason])
+        remedy = "`experiments cancel` it, and ask for less or for another launcher.partition"
+        say(console, f"SLURM has accepted job {ids}, but does not start it ({reason}); {remedy}", style="red")
 
 
 def submit_task(config: Config, task: Callable[[], None]) -> tuple[str, str | None, Path]:

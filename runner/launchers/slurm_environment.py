@@ -9,7 +9,7 @@ from typing import Any
 AGAIN = "DISTSGD_AGAIN"  # if a task creates it, the job is requeued
 UNNEEDED = "DISTSGD_UNNEEDED"  # the jobs that it lists are cancelled if they are still waiting
 UNTIL_KILLED_S = 900.0  # a preempted job that exits by itself counts as complete, and SLURM does not requeue it
-CONNECTION = ("SLURM_CONF", "SLURM_JWT", "SLURM_SACK_SOCKET")  # sbatch needs these variables to reach SLURM
+CONNECTION = ("SLURM_CONF", "SLURM_JWT", "SLURM_SACK_")  # variables that begin like this lead sbatch to SLURM
 DEFAULTS = {  # option of sbatch -> the variables with which a site or a user sets its default
     **{key: [f"SBATCH_{key.upper()}"] for key in ("account", "partition", "qos", "constraint", "reservation", "wckey")},
     "mem": ["SBATCH_MEM_PER_NODE", "SBATCH_MEM_PER_CPU", "SBATCH_MEM_PER_GPU"],
@@ -53,7 +53,7 @@ def fresh(parameters: dict[str, Any]) -> Iterator[None]:
     defaults = [name for option, names in DEFAULTS.items() if asked(parameters, option) is None for name in names]
     if any(asked(parameters, option) is not None for option in ("mem_per_cpu", "mem_per_gpu")):
         defaults = [name for name in defaults if name not in DEFAULTS["mem"]]
-    kept = {name: os.environ[name] for name in (*CONNECTION, *defaults) if name in os.environ}
+    kept = {name: value for name, value in os.environ.items() if name.startswith(CONNECTION) or name in defaults}
     with clean_env([name for name in os.environ if name.startswith(("SINFO_", "TORCHELASTIC_"))]):
         os.environ.update(kept)
         yield

@@ -133,9 +133,10 @@ def port(job: int) -> int:
 def _join(folder: Path, config: Config, here: Place) -> None:
     """Set the environment variables from which torch reads this process's rank and the address of rank 0."""
     step = attempt() | {"step": os.environ.get("SLURM_STEP_ID")}
-    if here.rank == 0:  # with a topology plugin, rank 0 need not run on the first node of SLURM's list
-        rendezvous.publish_address(folder, step, os.environ.get("SLURMD_NODENAME") or platform.node())
-    os.environ["MASTER_ADDR"] = rendezvous.wait_for_address(folder, step, config)
+    if not os.environ.get("MASTER_ADDR"):  # the batch script has unset it, so it is there only if the user exports it
+        if here.rank == 0:  # with a topology plugin, rank 0 need not run on the first node of SLURM's list
+            rendezvous.publish_address(folder, step, [os.environ.get("SLURMD_NODENAME", ""), platform.node()])
+        os.environ["MASTER_ADDR"] = rendezvous.wait_for_address(folder, step, config)
     os.environ.setdefault("MASTER_PORT", str(port(int(os.environ["SLURM_JOB_ID"]))))
     os.environ["RANK"], os.environ["WORLD_SIZE"] = str(here.rank), str(config.processes)
     os.environ["LOCAL_RANK"], os.environ["LOCAL_WORLD_SIZE"] = str(here.local_rank), str(config.gpus_per_node)

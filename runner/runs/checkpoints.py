@@ -2,6 +2,8 @@
 
 checkpoints/step-00000120/rank-00000.pt ...   one file per process, with only tensors and plain containers
 checkpoints/step-00000120/complete.json       written last
+
+A tensor that several processes have is only in the first one's file: see shared_tensors.py.
 """
 
 import os
@@ -59,6 +61,8 @@ def load(folder: Path, step: int, rank: int, device: "torch.device") -> dict[str
     """Load one process's part of the checkpoint onto its device."""
     import torch
 
+    from distsgd.runner.runs import shared_tensors
+
     path = file_of(folder, step, rank)
     remedy = f"remove {path.parent} to resume from the previous checkpoint, or start again with rerun=true"
     try:
@@ -66,7 +70,10 @@ def load(folder: Path, step: int, rank: int, device: "torch.device") -> dict[str
             if part := parts.testzip():
                 raise zipfile.BadZipFile(f"{part} has a wrong checksum")
         content: dict[str, Any] = torch.load(path, map_location=device, weights_only=True)
-    except (OSError, RuntimeError, KeyError, EOFError, zipfile.BadZipFile) as error:
+        shared_tensors.restore(
+            content, lambda other: torch.load(file_of(folder, step, other), "cpu", weights_only=True, mmap=True)
+        )
+    except (OSError, RuntimeError, KeyError, EOFError, ValueError, zipfile.BadZipFile) as error:
         raise RunFailedError(f"{path} cannot be read ({type(error).__name__}: {error}); {remedy}") from error
     expected = _origin(folder, step, rank)
     if (origin := content.pop("origin", expected)) != expected:

@@ -6,7 +6,7 @@ import logging
 import os
 import platform
 import shutil
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -23,10 +23,11 @@ from distsgd.runner.runs import checkpoints, saved_model
 from distsgd.runner.runs.files import read_json, write_json, write_text
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import apart
+from distsgd.runner.runs.shared_tensors import Content, Gather, without_copies
 from distsgd.runner.schema import Config
 from distsgd.runner.training.by_time import Timer
 from distsgd.runner.training.components import Parts
-from distsgd.runner.training.evaluation import gather
+from distsgd.runner.training.evaluation import gather, gather_json
 from distsgd.runner.training.recording import Journal, Recorder
 from distsgd.runner.training.summary import gpu_of
 
@@ -39,6 +40,7 @@ class Checkpointer:
     def __init__(self, parts: Parts, config: Config, folder: Path) -> None:
         self.parts, self.config, self.folder = parts, config, folder
         self.restarts = count_attempt(folder, gpu_of(config)) - 1 if parts.mesh.rank == 0 else 0
+        self.last_saved = -1
         self.saved = saved = self._read_newest()  # readers pop its vectors, so that their memory is freed
         if saved:
             parts.worker.load(saved.pop("worker"))
@@ -63,7 +65,7 @@ class Checkpointer:
         step = store.get("checkpoint").decode()
         if not step:
             return {}
-        device = self.parts.problem.device
+        device, self.last_saved = self.parts.problem.device, int(step)
         if not self.parts.worker.memory.offloads:
             return checkpoints.load(self.folder, int(step), rank, device)
         saved = checkpoints.load(self.folder, int(step), rank, torch.device("cpu"))
@@ -97,13 +99,14 @@ class Checkpointer:
         Nobody has asked for a checkpoint `by_time`, so the run goes on if it cannot be written.
         """
         parts, recorder = self.parts, self.recorder
-        step = int(gather([parts.worker.step]).max())  # asynchronous workers and servers are at different steps
+        # Asynchronous workers are at different steps. The largest can recur, and must not overwrite a whole checkpoint.
+        step = self.last_saved = max(int(gather([parts.worker.step]).max()), self.last_saved + 1)
         is_first = parts.mesh.rank == 0 or (apart(self.folder) and parts.mesh.rank % self.config.gpus_per_node == 0)
         if is_first:  # in its folder
-            checkpoints.begin(self.folder, step)  # the same step can recur once the fastest worker is done
+            checkpoints.begin(self.folder, step)
         dist.barrier()
-        is_saved = False
-        with failure_logged(by_time):
+
+        def own() -> Content:
             if by_time and parts.mesh.rank == 0:
                 check_resumable(parts)
             content = {
@@ -117,14 +120,35 @@ class Checkpointer:
             }
             if parts.mesh.rank == 0:
                 content["evaluations"] = RunFolder(self.folder).evaluations_file.read_text(encoding="utf-8")
-            checkpoints.save(self.folder, step, parts.mesh.rank, content)
-            is_saved = True
+            return content
+
+        is_saved = save_part(self.config, self.folder, step, parts.mesh.rank, own, gather_json, by_time=by_time)
         is_whole = bool(gather([is_saved]).all())
         if is_first:
             conclude(self.folder, step, self.restarts, is_whole=is_whole, by_time=by_time)
         dist.barrier()
         self.timer.restart()
         return step
+
+
+def save_part(
+    config: Config, folder: Path, step: int, rank: int, own: Callable[[], Content], of_all: Gather, *, by_time: bool
+) -> bool:
+    """Write one process's part of a checkpoint, and return whether that worked. All must call this together."""
+
+    def in_folder(hashes: list[str]) -> dict[int, list[str]]:
+        found, size = of_all(hashes), config.gpus_per_node
+        return {other: found[other] for other in found if other // size == rank // size} if apart(folder) else found
+
+    content: Content = {}
+    with failure_logged(by_time):
+        content = own()
+    distinct = without_copies(content, rank, in_folder)
+    with failure_logged(by_time):
+        if content:
+            checkpoints.save(folder, step, rank, distinct)
+            return True
+    return False
 
 
 @contextlib.contextmanager

@@ -27,7 +27,7 @@ from distsgd.runner.configuration.factories import (
 from distsgd.runner.configuration.graphs import make_graph
 from distsgd.runner.data.dataset import Batches, Dataset
 from distsgd.runner.data.loading import Stream
-from distsgd.runner.data.sampling import QueuedBatches, Sampler
+from distsgd.runner.data.sampling import Limited, QueuedBatches, Sampler
 from distsgd.runner.pieces import is_large
 from distsgd.runner.precision import dataset_on, speedups_on
 from distsgd.runner.problem import Problem
@@ -127,11 +127,11 @@ def assemble(
         problem.keep_no_copy(partial(make_model, config, dataset))
     dataset = dataset_on(dataset, config, device, problem.dtype)
     sampler = make_sampler(config, dataset)
-    shared = config.shares_work
-    batches = dataset.batches(QueuedBatches(sampler, mesh.per_worker) if shared else sampler, mesh.rank, config.seed)
+    shared, per_epoch = config.shares_work, sampler.iterations_per_epoch
+    own = QueuedBatches(sampler, mesh.per_worker) if shared else Limited(sampler, iterations(config, per_epoch))
+    batches = dataset.batches(own, mesh.rank, config.seed)
     if isinstance(batches, Stream) and not mesh.is_server:
         batches.start()  # start loading before the clock runs
-    per_epoch = sampler.iterations_per_epoch
     algorithm = make_algorithm(config)
     compression = make_compression(config, algorithm)
     clock = clock_for(device, config.launcher.slower or 1.0)

@@ -4,8 +4,11 @@ The processes of a worker share the test set to score its model, and all process
 `Evaluator` does this on real processes. The simulator uses the same pieces, rows and `fold`.
 """
 
+import json
 import math
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import closing
+from typing import Any
 
 import torch
 import torch.distributed as dist
@@ -14,7 +17,8 @@ from torch import Tensor
 from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.elastic.soundness import BUFFERS, WEIGHTS
 from distsgd.core.real.mesh import Mesh
-from distsgd.runner.data.dataset import Batches, Dataset
+from distsgd.runner.data.dataset import Dataset
+from distsgd.runner.data.sampling import Limited, Sampler
 from distsgd.runner.data.scored import Scored
 from distsgd.runner.pieces import pieces_of
 from distsgd.runner.problem import Problem, Score
@@ -62,9 +66,10 @@ class Evaluator:
     peers: PresentPeers | None = None  # set in a run that may lose workers
     keep: Keep | None = None  # gets the model of the last evaluation: the centre if that is shown, else the mean
 
-    def __init__(self, mesh: Mesh, problem: Problem, dataset: Dataset, batches: Batches, config: Config) -> None:
-        """Take training `batches` for recalibrating BatchNorm."""
-        self.mesh, self.problem, self.dataset, self.batches = mesh, problem, dataset, batches
+    def __init__(self, mesh: Mesh, problem: Problem, dataset: Dataset, sampler: Sampler, config: Config) -> None:
+        """Take the training's `sampler` for recalibrating BatchNorm."""
+        self.mesh, self.problem, self.dataset = mesh, problem, dataset
+        self.sampler, self.seed = Limited(sampler, RECALIBRATION_BATCHES), config.seed
         settings = config.evaluation
         self.batch_norm, self.batch_size = config.batch_norm, settings.batch_size
         self.scored = Scored(dataset, settings)
@@ -125,7 +130,8 @@ class Evaluator:
         if not buffers:
             return
         if self.batch_norm == "recalibrate":
-            self.problem.recalibrate(mean, (self.batches(draw) for draw in range(RECALIBRATION_BATCHES)))
+            with closing(self.dataset.batches(self.sampler, self.mesh.rank, self.seed)) as batches:
+                self.problem.recalibrate(mean, map(batches, range(RECALIBRATION_BATCHES)))
         flat = torch.cat([buffer.reshape(-1) for buffer in buffers.values()])
         flat = (peers.of_first if self.batch_norm == "own" else peers.exact_mean)(flat, True).to(flat.dtype)
         for buffer, piece in zip(buffers.values(), flat.split([b.numel() for b in buffers.values()]), strict=True):
@@ -243,6 +249,15 @@ def gather(row: list[float], group: dist.ProcessGroup | None = None) -> Tensor:
     rows = [torch.empty_like(mine) for _ in range(dist.get_world_size(group))]
     dist.all_gather(rows, mine, group=group)
     return torch.stack(rows)
+
+
+def gather_json(value: Any) -> dict[int, Any]:
+    """Return the JSON value of each process, by its rank."""
+    text = json.dumps(value).encode()
+    mine = torch.frombuffer(bytearray(text.ljust(int(gather([len(text)]).max()))), dtype=torch.uint8)
+    rows = [torch.empty_like(mine) for _ in range(dist.get_world_size())]
+    dist.all_gather(rows, mine)
+    return {rank: json.loads(row.numpy().tobytes()) for rank, row in enumerate(rows)}
 
 
 def everyones(staleness: Mapping[int, int]) -> dict[int, int]:

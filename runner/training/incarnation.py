@@ -31,8 +31,8 @@ from distsgd.runner.training.checkpointing import (
     check_resumable,
     conclude,
     count_attempt,
-    failure_logged,
     remove_unneeded,
+    save_part,
 )
 from distsgd.runner.training.components import assemble
 from distsgd.runner.training.evaluation import Evaluator
@@ -54,8 +54,7 @@ class Incarnation:
         mesh = Mesh(config.gpus_per_worker, str(config.backend), place=(rank, config.ranks))
         self.parts = parts = assemble(config, device, mesh)
         self.worker = parts.worker
-        self.calibration = parts.dataset.batches(parts.sampler, rank, config.seed)
-        self.evaluator = Evaluator(mesh, parts.problem, parts.dataset, self.calibration, config)
+        self.evaluator = Evaluator(mesh, parts.problem, parts.dataset, parts.sampler, config)
         self.journal = Journal(run.path, rank, goes_on=True)
         self.history = self.journal.evaluations = History(run.evaluations_file)
         self.recorder = Recorder(self.journal, config, self.worker, parts.iterations_per_epoch, "wall")
@@ -206,16 +205,22 @@ class Incarnation:
     def _save_each(self, *, by_time: bool = False) -> None:
         """Save what `Checkpointer` does, so that the run resumes with the same bits."""
         parts, folder, step = self.parts, self.run.path, self.worker.step
+
+        def own() -> State:
+            if by_time:
+                check_resumable(parts)
+            return {
+                "worker": self.worker.save(by_time),
+                "x": parts.x,
+                "clock_s": parts.clock.stopped_s,
+                "recorder": self.recorder.state(),
+                "journal": self.journal.state(step),
+                "evaluations": self.history.text,
+            }
+
         self.recorder.catch_up()
         with parts.paused():
-            is_saved = False
-            with failure_logged(by_time):
-                if by_time:
-                    check_resumable(parts)
-                own = {"worker": self.worker.save(by_time), "x": parts.x, "clock_s": parts.clock.stopped_s}
-                own |= {"recorder": self.recorder.state(), "journal": self.journal.state(step)}
-                checkpoints.save(folder, step, parts.mesh.rank, own | {"evaluations": self.history.text})
-                is_saved = True
+            is_saved = save_part(self.config, folder, step, parts.mesh.rank, own, self.peers.gather, by_time=by_time)
             is_whole = all(self.peers.table([is_saved]).values())
             self._check_all()
             if self.leads and self.local.rank == 0:
@@ -368,7 +373,6 @@ class Incarnation:
         self.worker.close()
         self.journal.close()
         self.parts.batches.close()
-        self.calibration.close()
 
 
 def _checksum(x: torch.Tensor) -> int:

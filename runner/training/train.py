@@ -31,9 +31,7 @@ def train(config: Config, folder: Path, device: torch.device) -> None:
     """Run this process's part of a training run. The process group must exist."""
     parts = assemble(config, device)
     mesh, worker = parts.mesh, parts.worker
-    # BatchNorm recalibration has its own batches, so that it does not disturb the prefetching for training.
-    calibration = parts.dataset.batches(parts.sampler, min(mesh.rank, mesh.ranks - 1), config.seed)
-    evaluator = Evaluator(mesh, parts.problem, parts.dataset, calibration, config)
+    evaluator = Evaluator(mesh, parts.problem, parts.dataset, parts.sampler, config)
     if config.save_model and mesh.rank == 0:
         evaluator.keep = partial(save_model, config, folder, parts.problem, parts.dataset)
     checkpointer = Checkpointer(parts, config, folder)
@@ -44,7 +42,6 @@ def train(config: Config, folder: Path, device: torch.device) -> None:
         else:
             final = _train_synchronously(checkpointer, evaluator)
         parts.batches.close()
-        calibration.close()
         if (recorder := checkpointer.recorder) is not None:
             recorder.close()
             recorder.journal.close()

@@ -1,6 +1,7 @@
 """Evaluation in the simulator. It scores snapshots of the workers, so it takes no virtual time."""
 
 from collections.abc import Callable, Iterable
+from contextlib import closing
 from dataclasses import dataclass, replace
 
 import torch
@@ -9,6 +10,7 @@ from torch import Tensor
 from distsgd.core.member import Buffers
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.data.dataset import Batch
+from distsgd.runner.data.sampling import Limited
 from distsgd.runner.data.scored import Scored
 from distsgd.runner.problem import Score
 from distsgd.runner.randomness import kept_generators
@@ -63,7 +65,7 @@ class Evaluator:
         self.stacked = model if isinstance(model, StackedModel) else None
         self.shows_centre = config.evaluated_model == "centre"
         self.shows_workers = config.evaluated_model == "workers"
-        self.calibration = task.make_batches() if task.replicas.buffers else []
+        self.sampler, self.seed = Limited(task.sampler, RECALIBRATION_BATCHES), config.seed
 
     def evaluate(self, workers: Snapshots, server_shards: list[Tensor], last: bool) -> Row:
         gpus = [(rank, lane) for rank in sorted(workers) for lane in range(self.gpus_per_worker)]
@@ -140,7 +142,8 @@ class Evaluator:
     def _recalibrated(self, mean: Tensor, rank: int) -> Buffers:
         buffers = copied(self.replicas.buffers[rank])
         problem = self.replicas.holding(buffers)
-        problem.recalibrate(mean, (self.calibration[rank](draw) for draw in range(RECALIBRATION_BATCHES)))
+        with closing(self.dataset.batches(self.sampler, rank, self.seed)) as batches:
+            problem.recalibrate(mean, map(batches, range(RECALIBRATION_BATCHES)))
         self.replicas.take_back(buffers)
         return buffers
 

@@ -80,6 +80,12 @@ def test_a_preempted_job_resumes(slurm: Path, whole: Callable[[tuple[str, ...]],
     assert numbers(run) == numbers(whole(SGP))
 
 
+def test_a_routed_job_that_is_preempted_without_a_grace_time_resumes(slurm, whole):
+    """It asks for more time than the default partition has, and the cluster sends it to `long`."""
+    run = disturbed(SGP, preempt, slurm, "launcher.time=2:00:00")
+    assert numbers(run) == numbers(whole(SGP))
+
+
 def test_a_job_that_hits_its_time_limit_resumes(slurm: Path) -> None:
     """The tasks have no SLURM commands on their PATH, as in a container."""
     typed = (*RUN, *ON_SLURM, *SGP, "checkpoint_every=null", "epochs=40", "evaluation.every=20")

@@ -203,7 +203,6 @@ REFUSED = {
     "launcher.partition=nope": ["launcher.partition=nope", "sbatch says: invalid partition specified: nope", "sinfo"],
     "nodes=100": ["nodes: the job needs 100", "partition", "use fewer"],
     "launcher.time=1h": ["launcher.time=1h", "HH:MM:SS"],
-    "launcher.time=9999-0": ["launcher.time=14398560 minutes", "allows 60"],
     "launcher.mem=900T": ["mem=900T", "Requested node configuration is not available", "use fewer nodes"],
     "launcher.constraint=nowhere": ["launcher.constraint=nowhere", "Invalid feature specification"],
     "launcher.additional_parameters={bogus: 1}": ["launcher.additional_parameters", "--bogus"],
@@ -247,6 +246,11 @@ def test_nodes_that_are_down_for_now_are_waited_for(here: Here, slurm: Path) -> 
         subprocess.run(["scontrol", "update", f"nodename={nodes[-1]}", "state=resume"], check=True)
     assert done.status == 0, done.stderr
     assert "submitted as job" in done.stdout
+
+
+def test_a_job_that_slurm_accepts_but_never_starts_is_pointed_out(here: Here) -> None:
+    done = here(*ALONE, "launcher.time=9999-0")
+    assert "does not start it (PartitionTimeLimit)" in done.stdout + done.stderr
 
 
 def test_a_sweep_is_submitted_completely_or_not_at_all(here: Here, slurm: Path) -> None:

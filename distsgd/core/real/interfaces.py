@@ -7,6 +7,7 @@ import platform
 import socket
 import sys
 import zlib
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -45,6 +46,30 @@ def route(host: str, port: int = 1) -> tuple[str, str]:
 
 def is_loopback(address: str) -> bool:
     return ipaddress.ip_address(address).is_loopback
+
+
+def address_of(machine: Sequence[str], hints: Iterable[str]) -> str:
+    """Choose among all addresses of a machine the one at which this machine reaches it.
+
+    That is the first to which one of the `hints` resolves, or else the one that is nearest to this machine's.
+    """
+    own, distances = addresses(), {}
+    if {*machine} <= {*own}:
+        return "127.0.0.1"
+    for address in machine:  # both may have the same one, as on docker0
+        remote = ipaddress.ip_address(address)
+        if not (address in own or remote.is_loopback or (remote.version == 6 and remote.is_link_local)):
+            with contextlib.suppress(OSError):
+                local = ipaddress.ip_address(route(address)[0])
+                distances[address] = remote.version, (int(local) ^ int(remote)).bit_length()
+    for hint in filter(None, hints):
+        with contextlib.suppress(OSError, UnicodeError):
+            if (found := route(hint)[1]) in distances:
+                return found
+    if not distances:
+        problem = f"{platform.node()} has no route to rank 0 ({', '.join(machine)})"
+        raise RunFailedError(f"{problem}; export an address that leads there as MASTER_ADDR in launcher.setup")
+    return min(distances, key=lambda address: distances[address])
 
 
 def interface(store: Any, rank: int, processes: int, host: str | None = None) -> str:

@@ -132,3 +132,32 @@ def test_what_fails_shows_in_the_exit_status(
     out = capsys.readouterr().out
     assert "warning  odd\n         -> mend it\n" in out
     assert out.endswith("1 failed, 5 warnings\n")
+
+
+CUDA_13 = ["sm_75", "sm_80", "sm_86", "sm_90", "sm_100", "sm_120"]
+CUDA_12_6 = ["sm_50", "sm_60", "sm_70", "sm_75", "sm_80", "sm_86", "sm_90"]
+
+
+@pytest.mark.parametrize(
+    ("kernels", "cards", "remedy"),
+    [
+        (CUDA_13, [(7, 0)], "whl/cu126"),
+        (CUDA_13, [(8, 0), (6, 1)], "whl/cu126"),
+        (CUDA_13, [(3, 7)], "use other GPUs"),
+        (CUDA_13, [(8, 9), (10, 3)], None),
+        (CUDA_12_6, [(7, 0)], None),
+        (CUDA_12_6, [(12, 0)], "CUDA 13"),
+        (["sm_90", "compute_90"], [(12, 0)], None),
+        (["sm_100a"], [(10, 3)], "CUDA 13"),
+        (["gfx90a", "gfx942"], [(9, 0)], None),
+    ],
+)
+def test_a_gpu_is_approved_only_if_torch_has_kernels_for_it(kernels, cards, remedy, monkeypatch):
+    monkeypatch.setattr("torch.cuda.device_count", lambda: len(cards))
+    monkeypatch.setattr("torch.cuda.get_device_capability", cards.__getitem__)
+    monkeypatch.setattr("torch.cuda.get_device_name", "card {}".format)
+    monkeypatch.setattr("torch.cuda.get_arch_list", lambda: kernels)
+    monkeypatch.setattr("torch.distributed.is_nccl_available", lambda: False)
+    [finding] = [each for each in doctor.torch() if each.what.startswith("GPUs")]
+    assert finding.level == ("failed" if remedy else "ok")
+    assert (remedy or "card 0") in " ".join(finding.lines())

@@ -2,11 +2,13 @@
 
 import json
 import time
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
 from fake_runs import write_run
+from torch.distributed import TCPStore
 
 from distsgd.runner.commands.options import settled
 from distsgd.runner.errors import QueueError
@@ -200,6 +202,54 @@ def test_the_first_exception_counts_and_no_lost_connection(tmp_path: Path) -> No
     report(folder, 3, FULL, when=52.0)
     assert judge(folder) == ("failed", f"rank 3: {FULL}")
     assert judge(folder, since=60.0)[1] != f"rank 3: {FULL}"  # the report is from an earlier attempt
+
+
+DAEMONS = ["slurmstepd: ", "slurmstepd-n1: ", "[2026-11-22T17:04:04.123] ", "[Nov 22 17:04:04] "]
+TASK_FAILURE = "error: *** STEP 4.0 ON n1 CANCELLED AT 2026-11-22T17:04:04 DUE TO TASK FAILURE ***\n"
+NO_PYTHON = "error: execve(): /home/me/venv/bin/python: No such file or directory"
+
+
+@pytest.mark.parametrize("daemon", DAEMONS)
+def test_the_daemons_lines_give_the_cause_and_never_hide_it(tmp_path, daemon):
+    folder = submitted(tmp_path)
+    say(tmp_path, f"{BEGINS}Loading cuda/12\n{daemon}{NO_PYTHON}\n")
+    say(tmp_path, "srun: error: n1: tasks 0-1: Exited with exit code 2\nsrun: Terminating StepId=4.0\n")
+    say(tmp_path, f"{daemon}{TASK_FAILURE}{daemon}error: Failed to send MESSAGE_TASK_EXIT\n")
+    assert judge(folder) == ("failed", f"rank 0 ended with exit code 2: slurmstepd: {NO_PYTHON}")
+    say(tmp_path, BEGINS + LEFT)
+    say(tmp_path, f"{BEFORE_IT_WAS_A_RANK}{daemon}error: cannot remove a cgroup\n{daemon}{TASK_FAILURE}", task=3)
+    assert judge(folder)[1].endswith("exit code 3: ModuleNotFoundError: No module named 'submitit'")
+
+
+@pytest.mark.parametrize("daemon", DAEMONS)
+def test_a_step_that_could_not_start_was_not_cancelled(tmp_path, daemon):
+    folder, cause = submitted(tmp_path), "Task launch for StepId=4.0 failed on node n2: Invalid job credential"
+    say(tmp_path, f"{BEGINS}srun: error: {cause}\nsrun: Job step aborted\n")
+    say(tmp_path, daemon + TASK_FAILURE.replace("TO TASK FAILURE", "to SIGNAL Killed"))
+    assert judge(folder) == ("failed", f"job 4 ended and srun says: {cause} (see experiments logs --submission)")
+
+
+def test_a_batch_script_that_failed_is_quoted(tmp_path):
+    folder = submitted(tmp_path)
+    say(tmp_path, f"{BEGINS}slurm_script: line 20: srun: command not found\ndistsgd: job 4 ends\n")
+    assert "srun: command not found" in judge(folder)[1]
+
+
+@pytest.mark.parametrize(("text", "cause"), [(CGROUPS, "rank 3 ran out of memory"), (KILLED, "rank 3 was killed")])
+def test_a_kill_comes_before_any_exception_that_it_caused(tmp_path, text, cause):
+    folder = submitted(tmp_path)
+    say(tmp_path, BEGINS + text)
+    report(folder, 1, "DistBackendError: words of a later torch")
+    assert judge(folder)[1].startswith(cause)
+
+
+def test_what_torch_raises_when_the_store_has_gone_is_no_cause():
+    server = TCPStore("127.0.0.1", 0, is_master=True, wait_for_workers=False)
+    client, port = TCPStore("127.0.0.1", server.port), server.port
+    del server
+    for lost in (lambda: client.get("key"), lambda: TCPStore("127.0.0.1", port, timeout=timedelta(milliseconds=1))):
+        with pytest.raises(RuntimeError, match=LOST_CONNECTION):
+            lost()
 
 
 def test_only_the_last_life_of_a_requeued_job_counts(tmp_path: Path) -> None:

@@ -358,7 +358,7 @@ WORDS = {
 @pytest.mark.parametrize("said", WORDS)
 def test_sbatchs_words_and_what_to_do(said: str) -> None:
     resources = {"partition": "nope", "account": "me", "nodes": 9, "cpus_per_task": 4, "mem": "1T", "time": 5}
-    message = sbatch.explain(said, resources)
+    message = str(sbatch.rejection(said, resources))
     assert "\n" not in message
     assert "error:" not in message
     for fragment in WORDS[said]:

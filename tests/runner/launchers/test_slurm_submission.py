@@ -13,6 +13,7 @@ from fake_slurm import FakeSlurm
 from harness import configure
 from rich.console import Console
 
+from distsgd.runner.errors import ConfigError
 from distsgd.runner.launchers import slurm as launcher
 from distsgd.runner.runs.files import read_json
 from distsgd.runner.runs.folder import RunFolder
@@ -79,9 +80,11 @@ def test_of_a_sweep_as_much_is_submitted_as_slurm_takes(slurm: FakeSlurm, capsys
     assert not [*Path("results/runs").glob("*/.earlier")]  # runs that never started are not set aside
 
 
+@pytest.mark.parametrize("words", ["Invalid job array specification", "MaxJobCount limit reached", "Not so many!"])
 def test_a_sweep_that_is_too_large_for_an_array_becomes_several(
-    slurm: FakeSlurm, capsys: pytest.CaptureFixture[str]
+    slurm: FakeSlurm, capsys: pytest.CaptureFixture[str], words: str
 ) -> None:
+    (slurm.folder / "too_large").write_text(f"allocation failure: {words}")
     (slurm.folder / "largest").write_text("3")
     status, said = submit(capsys, seeds=8)
     assert (status, sum(": submitted as job " in line for line in said)) == (0, 8)
@@ -91,13 +94,47 @@ def test_a_sweep_that_is_too_large_for_an_array_becomes_several(
     assert len(refused) == 4  # all were accepted; a rejected sbatch would retry for minutes
 
 
+def test_what_sbatch_accepts_is_submitted_whatever_the_default_partition(slurm, capsys):
+    slurm.say("sinfo", "short*|1|idle", "gpu|64|idle")
+    assert submit(capsys, "launcher.time=12:00:00")[0] == 0
+    assert len(jobs()) == 1
+
+
+@pytest.mark.parametrize(
+    ("partitions", "refusal"),
+    [
+        (["short*|1|idle", "gpu|1|idle", "gpu|1|down*"], None),
+        ([], None),  # the site hides its partitions
+        (["short*|1|idle", "gpu|2|mix"], "use fewer nodes or gpus_per_node"),
+        (["short*|1|idle", "gpu|1|down*"], "the job needs 2, but partition short has 1, and sbatch says: Requested"),
+    ],
+)
+def test_a_failed_test_counts_unless_nodes_that_are_down_explain_it(slurm, capsys, partitions, refusal):
+    slurm.say("sinfo", *partitions)
+    test = 'echo "allocation failure: Requested node configuration is not available" >&2; exit 1'
+    (slurm.folder / "sbatch").write_text(f'#!/bin/sh\n[ $1 != --test-only ] || {{ {test}; }}\necho "batch job 1"\n')
+    if refusal is None:
+        assert submit(capsys)[0] == 0
+    else:
+        with pytest.raises(ConfigError, match=refusal):
+            submit(capsys)
+    assert len(jobs()) == (refusal is None)
+
+
+@pytest.mark.parametrize("reason", ["PartitionTimeLimit", "QOSMaxWallDurationPerJobLimit", "Priority"])
+def test_a_job_that_slurm_accepts_but_never_starts_is_pointed_out(slurm, capsys, reason):
+    slurm.say("squeue", f"1|PENDING|{reason}||1:00")
+    assert (f"does not start it ({reason})" in " ".join(submit(capsys)[1])) == (reason != "Priority")
+
+
 def test_nothing_of_an_outer_job_is_handed_on(
     slurm: FakeSlurm, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     outer = ("SLURM_JOB_ID", "SLURM_CPU_BIND", "SLURM_MEM_PER_CPU", "SRUN_CPUS_PER_TASK", "SBATCH_MEM_BIND")
     torch = ("MASTER_ADDR", "MASTER_PORT", "RANK", "WORLD_SIZE", "LOCAL_RANK", "TORCHELASTIC_RUN_ID")
     asked = ("SBATCH_TIMELIMIT", "SBATCH_PARTITION")  # the run sets these options itself
-    kept = ("SLURM_CONF", "SBATCH_ACCOUNT", "SBATCH_EXPORT", "OMP_NUM_THREADS")
+    kept = ("SLURM_CONF", "SLURM_CONF_SERVER", "SLURM_SACK_SOCKET")
+    kept += ("SBATCH_ACCOUNT", "SBATCH_EXPORT", "OMP_NUM_THREADS")
     for name in (*outer, *torch, *asked, *kept):
         monkeypatch.setenv(name, "1")
     assert submit(capsys, "launcher.time=12:00:00", "launcher.partition=gpu")[0] == 0

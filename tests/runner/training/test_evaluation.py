@@ -43,7 +43,7 @@ def normalized_cnn(shape, classes, hidden, **_):
 
 def evaluator(config: Config, parts: Parts, batch_norm: str = "own") -> Evaluator:
     config = config | {"evaluation": {**config["evaluation"], "batch_norm": batch_norm}}
-    return Evaluator(parts.mesh, parts.problem, parts.dataset, parts.batches, config)
+    return Evaluator(parts.mesh, parts.problem, parts.dataset, parts.sampler, config)
 
 
 def evaluate_apart(config: Config, steps: int) -> Report:
