@@ -34,6 +34,10 @@ class ConfigError(DistsgdError, ValueError):
         super().__init__((f"{subject}: " if subject else "") + problem + (f"; {remedy}" if remedy else ""))
 
 
+class UnshareableError(ConfigError):
+    """A script's loop cannot be divided among machines. `distsgd start` then lets it train alone."""
+
+
 class LoopError(DistsgdError, RuntimeError):
     """A training loop calls `DistributedOptimizer` at the wrong time, or its workers are out of step."""
 
@@ -55,6 +59,11 @@ def require(holds: object, key: object, value: Any, problem: str, remedy: str = 
     """Raise a `ConfigError` unless the condition holds."""
     if not holds:
         raise ConfigError(key, value, problem, remedy)
+
+
+def require_shareable(holds: object, key: object, value: Any, problem: str, remedy: str = "") -> None:
+    if not holds:
+        raise UnshareableError(key, value, problem, remedy)
 
 
 def as_typed(value: Any) -> str:

@@ -30,10 +30,10 @@ OTHER_WORLDS = (
 class Child:
     """The command's processes. They get no Ctrl-C from the terminal, because torchrun would end them unsaved."""
 
-    def __init__(self, command: Sequence[str], joined: Joined) -> None:
+    def __init__(self, command: Sequence[str], joined: Joined, is_alone: bool = False) -> None:
         self._joined = joined
-        variables = _environment(joined)
-        words = with_port(command, variables["MASTER_PORT"])
+        variables = dict(os.environ) if is_alone else _environment(joined)
+        words = command if is_alone else with_port(command, variables["MASTER_PORT"])
         try:
             self._process = subprocess.Popen(words, env=variables, start_new_session=True)
         except OSError as error:

@@ -6,7 +6,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from distsgd.core.files import Row
-from distsgd.core.joined import GROW, Outcome
+from distsgd.core.joined import EXACT, GROW, SPLIT, Outcome
 
 FIRST_PAUSE_S = 1.0  # before a restart
 LONGEST_PAUSE_S = 60.0
@@ -89,6 +89,8 @@ def while_running(now: Situation) -> Action:
     """Of the signals, only SIGQUIT kills a command that has a state, however many others come."""
     if signal.SIGQUIT in now.signals or now.is_overdue or now.hangs:
         return Action.KILL
+    if now.outcome is Outcome.ALONE:
+        return Action.INTERRUPT if now.signals else Action.WAIT
     if now.outcome is Outcome.STARTING and (now.must_leave or now.must_stop):
         return Action.KILL
     is_past_script = now.outcome is Outcome.FINISHED and not now.is_script_running
@@ -113,6 +115,8 @@ class Restarts:
         has_raised = bool(now.error) and now.error.get("pid") == now.report.get("pid")  # a pipe hides its exit code
         if now.outcome is Outcome.FINISHED and code == 0 and not has_raised:
             return End(Outcome.FINISHED, 0)
+        if now.outcome is Outcome.ALONE:
+            return end_alone(code)
         if now.must_end or (now.outcome is Outcome.STOPPED and not now.has_lost_rank):
             return early_end(now)
         if now.hangs:
@@ -148,6 +152,11 @@ class Restarts:
 
     def _has_progressed(self, now: Situation) -> bool:
         return now.position("saved_step") > self._furthest
+
+
+def end_alone(code: int) -> End:
+    """That of a script which has trained without distsgd."""
+    return End("failed", code if code > 0 else 128 - code) if code else End(Outcome.FINISHED, 0)
 
 
 def without_copies(restart: Restart, folder: str, problem: str | None) -> End:
@@ -203,15 +212,13 @@ def keeps_serving(signals: tuple[int, ...]) -> bool:
 def run_to_join(stored: Row, own: Row, machines: int | None, are_others_there: bool, batch: str | None = None) -> Row:
     """Choose between the place's and this folder's record of the run, and a new one. Only a step binds the flags.
 
-    The record of an earlier release has no `batch`, which then grows.
+    The record of an earlier release has no `method`, which is then "auto", and maybe no `batch`, which then grows.
     """
     if stored and (stored["has_stepped"] or are_others_there):
         return {"batch": GROW} | stored
     if own.get("has_stepped"):
         return {"batch": GROW} | own
     last = stored or own
-    return {
-        "machines": machines or last.get("machines"),
-        "batch": batch or last.get("batch", GROW),
-        "has_stepped": False,
-    }
+    batch = batch or last.get("batch", SPLIT)
+    method = EXACT if batch == SPLIT else "auto"
+    return {"machines": machines or last.get("machines"), "batch": batch, "method": method, "has_stepped": False}

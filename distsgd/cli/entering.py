@@ -55,8 +55,8 @@ def begun_at(store: Store) -> float:
     return min(now, number(get_json(store, BEGUN).get("time")) or now)
 
 
-def note_first_step(store: Store, machines: int, batch: str = GROW) -> None:
-    store.put(RUN, as_json({"machines": machines, "batch": batch, "has_stepped": True}))
+def note_first_step(store: Store, run: Row) -> None:
+    store.put(RUN, as_json(run | {"has_stepped": True}))
 
 
 def _forget_start(store: Store, machines: int) -> None:

@@ -21,6 +21,7 @@ from distsgd.cli.records import Records
 from distsgd.cli.results import Results
 from distsgd.cli.seat import Seat
 from distsgd.cli.terminal import say
+from distsgd.core.elastic import seats
 from distsgd.core.elastic.seats import BEAT_S
 from distsgd.core.elastic.timing import START_S, TIMEOUT_S
 from distsgd.core.environment import env
@@ -38,6 +39,7 @@ QUIET_S = 120.0  # a command that has not joined by then is reported
 REMIND_S = 60.0  # of a command that was asked to leave
 GLANCE_S = 10.0  # the wait for the meeting place, if all machines have the final model
 SHOWN_RESULTS = 3
+OWN_LOOP = "Other machines can help such a loop with DistributedOptimizer (docs/own-loop.md)"
 CLOCKS_APART_S = 5.0  # a file server's clock may be ahead of this machine's
 
 
@@ -95,7 +97,7 @@ class Launcher:
             stack.callback(self.store.close)
             self.folder = lock_folder(self.plan.folder, self.store, stack)
             success = keep_success(self.folder)
-            if self._has_result(success):
+            if success and (self.plan.is_start or self._has_result(success)):
                 return self._only_hand_over(success, stack)
             server = self._reach_place(stack, self.timeout_s)
             if not record_in(self.folder).get("has_ended"):
@@ -121,6 +123,7 @@ class Launcher:
 
     def _only_hand_over(self, last: Row, stack: contextlib.ExitStack) -> int:
         """Another start would train nothing, but could overwrite the script's files with less."""
+        code = 2 if self.plan.is_start or last.get("owns_job") else 0
         say(f"{self.store} HAS ALREADY FINISHED here, so the command is not started, even if its data has changed")
         say(f"to train again, or with other settings, {self._another_run}")
         self._say_where(last)
@@ -129,11 +132,11 @@ class Launcher:
             server = self._reach_place(stack, self.timeout_s if is_awaited else GLANCE_S)
         except DistsgdError as error:
             say(f"no other machine gets the final model from this one now ({error})")
-            return 0
+            return code
         self.on_arrival(server is not None, True)
         if server is not None:
             serve_the_others(server, self.store, lambda: True, START_S if is_awaited else GLANCE_S)
-        return 0
+        return code
 
     def _reach_place(self, stack: contextlib.ExitStack, timeout_s: float) -> Server | None:
         """Return the server if this machine runs it."""
@@ -170,6 +173,7 @@ class Launcher:
             own_files=plan.own_files,
             begun_at=self._patiently(entering.begun_at, self.store) if run["batch"] == SPLIT else 0.0,
             working_folder=str(Path.cwd()),
+            usual_method=run.get("method", "auto"),
         )
         self.results = Results(self.joined, plan.command, [plan.folder.expanduser(), Path(str(self.store))])
         last = record_in(self.folder)
@@ -183,7 +187,7 @@ class Launcher:
         if not run["has_stepped"] and self.seat.rank >= run["machines"]:
             self.seat.rank = -1
         self._take_rank()
-        self.records = Records(self.seat, self.folder, run["machines"], run["batch"])
+        self.records = Records(self.seat, self.folder, run)
         self.records.own["working_folder"] = self.joined.working_folder
         self._has_stepped = bool(run["has_stepped"])
         if plan.is_start and plan.own_data and not plan.batch:
@@ -242,7 +246,7 @@ class Launcher:
             records.close(is_for_good=end.state in ("retired", "failed", Outcome.REFUSED))
         record = records.record
         if record["totals"] and record.get("step"):
-            say(*screen.summary(record, records.others | {self.seat.rank: record}, records.batch))
+            say(*screen.summary(record, records.others | {self.seat.rank: record}, self.joined.batch))
         elif record.get("idle"):
             say(f"this machine got no work, because {record['idle']}")
         self._say_where(record)
@@ -279,6 +283,8 @@ class Launcher:
             code = self._run_once()
             self._look_for_stop()
             now = self._situation()
+            if now.report.get("is_unshareable") and self.joined.may_train_alone and not now.must_end:
+                return decisions.end_alone(self._run_alone(now.report["why"]))
             records.own |= {"results": self._results(now, code), "exited_at": env.unix_time()}
             if records.own["results"]:
                 forget_success(self.folder)
@@ -301,6 +307,28 @@ class Launcher:
             if records.has_lost_rank:
                 self._take_rank()
                 records.has_lost_rank = False
+
+    def _leave_the_others(self, why: str, when: str) -> None:
+        say(f"THE SCRIPT TRAINS ALONE {when}, without checkpoints of distsgd. The cause: {why}. {OWN_LOOP}")
+        if self._has_stepped:  # a machine that stands by would take over
+            with contextlib.suppress(OSError):
+                self.store.put(f"{seats.FOLDER}/{seats.STOP}", b"")
+
+    def _run_alone(self, why: str) -> int:
+        """Run the command as it would without distsgd."""
+        self._leave_the_others(why, "from its beginning")
+        self.joined.report(Outcome.ALONE)
+        self._situation()
+        child = Child(self.plan.command, self.joined, is_alone=True)
+        answered = 0  # signals
+        try:
+            while (code := child.wait(0.1)) is None:
+                if len(self._signals) > answered:
+                    answered = len(self._signals)
+                    child.send_signal(self._signals[-1])
+            return code
+        finally:
+            child.kill()
 
     def _look_for_stop(self) -> None:
         """A command with little to save may have obeyed `distsgd stop` before this launcher's next beat."""
@@ -327,10 +355,14 @@ class Launcher:
         warn_at_s = env.now() + QUIET_S
         remind_at_s = env.now()
         answered = 0  # signals
+        is_alone = False
         try:
             while (code := child.wait(0.1)) is None:
                 action = decisions.while_running(now := self._situation())
                 self._started.note(now.report.get("script", ""))
+                if now.outcome is Outcome.ALONE and not is_alone:
+                    is_alone = True
+                    self._leave_the_others(now.report["why"], "from here on")
                 if action is Action.KILL:
                     return -signal.SIGKILL
                 if action is not Action.WAIT:

@@ -61,8 +61,7 @@ def parser() -> argparse.ArgumentParser:
     usage = "distsgd start [PLACE] [flags] -- COMMAND"
     start = command("start", "train at once, and print the line for other machines", usage=usage, epilog=first)
     usage = "distsgd join PLACE [flags] -- COMMAND"
-    grows = f"If `{EXAMPLE}` begins a run, its batch grows. To keep the script's batch, begin with `distsgd start`."
-    join = command("join", "start a training command on this machine, as one of several", usage=usage, epilog=grows)
+    join = command("join", "start a training command on this machine, as one of several", usage=usage, epilog=first)
     status = command("status", "show each machine's state, step, speed and link")
     stop = command("stop", "make all machines save at one step and exit; the same start or join continues")
     fetch = command("fetch", "write the newest model to a file or a folder, during the training or after it")
@@ -73,7 +72,7 @@ def parser() -> argparse.ArgumentParser:
     start.add_argument("--batch", choices=[SPLIT, GROW], help=f"{BATCH} (default: split)")
     join.add_argument("place", metavar="PLACE", help=PLACE)
     join.add_argument("--machines", type=int, metavar="N", help="wait for so many at the start; more can come later")
-    join.add_argument("--batch", choices=[SPLIT, GROW], help=f"{BATCH} (default: as the run has begun, or grow)")
+    join.add_argument("--batch", choices=[SPLIT, GROW], help=f"{BATCH} (default: as the run has begun, or split)")
     for each in (start, join):
         _add_training_flags(each)
     for each in (status, stop, fetch):
@@ -89,7 +88,9 @@ def parser() -> argparse.ArgumentParser:
 
 
 def _add_training_flags(each: argparse.ArgumentParser) -> None:
-    each.add_argument("--method", metavar="NAME", help="such as sparseloco or allreduce (default: auto)")
+    each.add_argument(
+        "--method", metavar="NAME", help="such as auto or diloco (default: allreduce, or auto if the batch grows)"
+    )
     each.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="such as period=16; repeatable")
     each.add_argument("--own-data", action="store_true", help="each machine has other data, and uses all of it")
     each.add_argument("--own-files", action="store_true", help="an added machine also writes files and uploads")

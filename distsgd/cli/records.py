@@ -11,7 +11,7 @@ from distsgd.cli.terminal import say
 from distsgd.core.elastic.seats import BEAT_S, IDLE, RETIRED, key_of
 from distsgd.core.environment import env
 from distsgd.core.files import Row, overwrite_json
-from distsgd.core.joined import GROW, Outcome
+from distsgd.core.joined import Outcome
 from distsgd.core.meeting.store import get_json
 
 LOOK_S = 30.0  # between two looks at the others. The closing summary needs their records even if the place is gone
@@ -22,11 +22,10 @@ ENDING_S = 3.0  # the longest wait for their last records
 class Records:
     """A launcher's record and its copies of the others'. The launcher sets `report` and `own`, and a thread `beat`s."""
 
-    def __init__(self, seat: Seat, folder: Path, machines: int, batch: str = GROW) -> None:
+    def __init__(self, seat: Seat, folder: Path, run: Row) -> None:
         self.seat = seat
         self.folder = folder
-        self.machines = machines
-        self.batch = batch
+        self.run = run
         self.report: Row = {}  # the command's
         self.own: Row = {"restarts": 0}  # the launcher's
         self.others: dict[int, Row] = {}
@@ -127,7 +126,7 @@ class Records:
     def _look(self, report: Row) -> None:
         """Say whom this machine has met, and how they differ from it."""
         if report.get("step") and not self._has_stepped:
-            entering.note_first_step(self.seat.store, self.machines, self.batch)
+            entering.note_first_step(self.seat.store, self.run)
             self._has_stepped = True
         members = {int(rank): name for rank, name in report.get("members", {}).items()}
         new = {rank: name for rank, name in members.items() if rank != self.seat.rank and name not in self._compared}

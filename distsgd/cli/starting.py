@@ -12,9 +12,11 @@ from distsgd.cli.launcher import Launcher, Plan
 from distsgd.cli.own_folder import folders_of, keep_success, name_of
 from distsgd.cli.started_runs import StartedRun, StartedRuns, in_full
 from distsgd.cli.terminal import say
+from distsgd.core.files import read_json
 from distsgd.core.meeting import places
 from distsgd.core.network import tls
 from distsgd.core.network.sockets import Address, parse_address
+from distsgd.core.own_code import edited_files
 
 
 def start(place: str | None, plan: Plan, flags: Sequence[str], is_new: bool) -> int:
@@ -56,16 +58,21 @@ def start(place: str | None, plan: Plan, flags: Sequence[str], is_new: bool) -> 
 
 
 def _to_continue(known: Sequence[StartedRun], command: str, typed_in: str, plan: Plan) -> StartedRun | None:
-    """Return the last run of this command, unless that has finished with another script or other flags."""
+    """Return the last run of this command, unless that has finished, or had other code."""
     run = next((each for each in known if (each.command, each.typed_in) == (command, typed_in)), None)
     if run is None:
         if known:
             remedy = f"To continue the last one with this command, write `distsgd start {shlex.quote(known[0].place)}`"
             say(f"this is another command, so it begins A NEW RUN. Each earlier command continues its own. {remedy}")
         return None
-    successes = [last for folder in folders_of(plan.folder, run.place) if (last := keep_success(folder))]
-    if successes and not any(map(plan.is_as_in, successes)):
-        say(f"{run.place} has finished, and the script or the flags have changed since, so this begins A NEW RUN")
+    folders = folders_of(plan.folder, run.place)
+    if any(map(keep_success, folders)):
+        say(f"{run.place} has finished, so this begins A NEW RUN")
+        return None
+    described = [read_json(file) or {} for folder in folders for file in folder.glob("training-*.json")]
+    if plan.settings.get("check", True) and (edited := [name for each in described for name in edited_files(each)]):
+        remedy = f"`distsgd start {shlex.quote(run.place)} --set check=false` continues that with the new code"
+        say(f"{edited[0]} has changed, so this begins A NEW RUN. The checkpoint of the last one stays; {remedy}")
         return None
     return run
 

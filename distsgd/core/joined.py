@@ -28,6 +28,7 @@ split                                 with a split batch: this machine's `quota`
                                       `reasons` if not, and the script's values that are `partial`
 owns_job, hanging                     with a split batch; and the ranks that it has left out because they stood still
 idle                                  why this machine gets no work, or null
+is_unshareable, why                   of a refusal: whether the script could train alone, and what is wrong
 pid, parent, first_training, script   the process
 """
 
@@ -43,13 +44,14 @@ import psutil
 
 from distsgd.core.files import Row, overwrite_json, read_json
 from distsgd.core.output import with_machines
-from distsgd.errors import ConfigError
+from distsgd.errors import ConfigError, UnshareableError
 
 VARIABLE = "DISTSGD_JOINED"
 CHECKPOINT = "checkpoint"
 FINAL_MODELS = "final"
 SPLIT = "split"  # the machines divide the samples of each of the script's steps
 GROW = "grow"  # each machine has the script's whole batch
+EXACT = "allreduce"  # the method that gives the script's own result
 LONGEST_ERROR = 400  # characters
 TAKES_PART: list[bool] = []  # it is filled once this process has begun to create a `DistributedOptimizer`
 
@@ -61,6 +63,7 @@ class Outcome(StrEnum):
     FINISHED = "finished"
     STOPPED = "stopped"
     REFUSED = "refused"  # another start would not help
+    ALONE = "alone"  # the script goes on without distsgd
 
 
 class Joined(NamedTuple):
@@ -79,6 +82,16 @@ class Joined(NamedTuple):
     own_files: bool = False  # even if this is an added machine
     begun_at: float = 0.0  # the Unix time of the run's first start
     working_folder: str = ""
+    usual_method: str = "auto"  # of this run
+
+    @property
+    def wants_own_result(self) -> bool:
+        """Whether the user has asked for nothing but the result of the script alone."""
+        return self.batch == SPLIT and (self.method or self.usual_method) == EXACT and not self.settings.get("cut")
+
+    @property
+    def may_train_alone(self) -> bool:
+        return self.wants_own_result and self.rank == 0
 
     @property
     def variables(self) -> dict[str, str]:
@@ -177,6 +190,11 @@ def joined() -> Joined | None:
     return Joined(**json.loads(text)) if (text := os.environ.get(VARIABLE)) else None
 
 
+def method_of_run() -> str:
+    launcher = joined()
+    return (launcher.method or launcher.usual_method) if launcher else "auto"
+
+
 def splits() -> bool:
     """Return whether this process belongs to a run with a split batch."""
     launcher = joined()
@@ -186,7 +204,7 @@ def splits() -> bool:
 def note_refusal(error: BaseException) -> None:
     """Tell the launcher if another start would end in the same way."""
     if isinstance(error, ConfigError) and (launcher := joined()):
-        launcher.report(Outcome.REFUSED)
+        launcher.report(Outcome.REFUSED, is_unshareable=isinstance(error, UnshareableError), why=error.problem)
         launcher.note_error(with_machines(str(error)))
 
 

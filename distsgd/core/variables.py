@@ -5,16 +5,20 @@ import inspect
 import sys
 import threading
 import traceback
+from argparse import Namespace
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from types import FrameType
+from functools import cache
+from types import FrameType, SimpleNamespace
 from typing import Any
 
 LIBRARIES = {"distsgd", "torch", "accelerate", "tqdm", "rich", "contextlib", "runpy"}
 COUNTERS = "global_step", "global_steps", "completed_steps", "overall_step"  # as in Hugging Face's examples
 HOLDERS = "self", "args", "config", "cfg"
 DICTS = dict, OrderedDict, defaultdict
+DEPTH = 2  # of members inside a variable
+MOST_MEMBERS = 200  # a larger dictionary holds data, such as a vocabulary
 
 
 def variables(frames: Sequence[FrameType] = ()) -> dict[str, Any]:
@@ -58,16 +62,16 @@ def set_counter(counted: int, steps: int, names: Sequence[str] = COUNTERS) -> st
     return None
 
 
-def each_scope(visit: Callable[[dict[str, Any]], object], writes: bool = False) -> None:
+def _each_scope(visit: Callable[[str, dict[str, Any]], object], writes: bool = False) -> None:
     """Visit the variables of each running function, the innermost first, and then the globals of their modules."""
     frames = [*script_frames()]
-    for frame in frames:
+    for frame in (each for each in frames if each.f_code.co_flags & inspect.CO_OPTIMIZED):
         with _locals_of(frame) as own:
-            visit(own)
+            visit(frame.f_code.co_name, own)
             if writes:
                 _write_back(frame)
     for scope in {id(frame.f_globals): frame.f_globals for frame in frames}.values():
-        visit(scope)
+        visit(str(scope.get("__name__")).replace("__mp_main__", "__main__"), scope)
 
 
 def members_of(holder: object) -> dict[str, Any]:
@@ -80,39 +84,55 @@ def members_of(holder: object) -> dict[str, Any]:
     return {}
 
 
-def values_of(paths: Sequence[str]) -> dict[str, Any]:
-    """Return the values of variables, and of members such as `self.best`. Those that do not exist are left out."""
+def all_values() -> dict[str, Any]:
+    """Return the script's variables and their members, by paths such as `train:best` and `fit:self.stopper.count`."""
     found: dict[str, Any] = {}
+    seen: set[int] = set()
 
-    def read(own: dict[str, Any]) -> None:
-        for path, scope, name in _places(own, paths):
-            found.setdefault(path, scope[name])
+    def read(prefix: str, scope: Mapping[Any, Any], depth: int = DEPTH, hides: str = "__") -> None:
+        for name, value in [*scope.items()]:
+            if type(name) is not str or name.startswith(hides) or "." in name:
+                continue
+            found.setdefault(prefix + name, value)
+            kind: type = type(value)
+            if depth and _holds_values(kind) and id(value) not in seen:
+                seen.add(id(value))
+                if len(members := members_of(value)) <= MOST_MEMBERS:
+                    read(f"{prefix}{name}.", members, depth - 1, "_" if _is_installed(kind) else "__")
 
-    if paths:
-        each_scope(read)
+    _each_scope(lambda label, scope: read(f"{label}:", scope))
     return found
 
 
+@cache
+def _holds_values(kind: type) -> bool:
+    """The objects of torch, such as ReduceLROnPlateau, are restored by their own state."""
+    package = str(kind.__module__).partition(".")[0]
+    return kind in (*DICTS, Namespace, SimpleNamespace) or package not in LIBRARIES | sys.stdlib_module_names
+
+
+@cache
+def _is_installed(kind: type) -> bool:
+    files = (getattr(sys.modules.get(each.__module__), "__file__", None) for each in kind.__mro__)
+    return any("-packages" in str(each) for each in files)
+
+
 def set_values(values: Mapping[str, Any]) -> None:
-    """Set what `values_of` reads."""
+    """Set what `all_values` reads. A path without a function's name means the innermost such variable."""
     left = dict(values)
 
-    def write(own: dict[str, Any]) -> None:
-        for path, scope, name in _places(own, [*left]):
-            scope[name] = left.pop(path)
+    def write(label: str, own: dict[str, Any]) -> None:
+        for path in [*left]:
+            wanted, _, rest = path.partition(":") if ":" in path else ("", "", path)
+            *holders, name = rest.split(".")
+            scope = own
+            for holder in holders:
+                scope = members_of(scope[holder]) if holder in scope else {}
+            if wanted == label or (not wanted and name in scope):
+                scope[name] = left.pop(path)
 
     if values:
-        each_scope(write, writes=True)
-
-
-def _places(own: dict[str, Any], paths: Sequence[str]) -> Iterator[tuple[str, dict[str, Any], str]]:
-    for path in paths:
-        *holders, name = path.split(".")
-        scope = own
-        for holder in holders:
-            scope = members_of(scope[holder]) if holder in scope else {}
-        if name in scope:
-            yield path, scope, name
+        _each_scope(write, writes=True)
 
 
 def _write_back(frame: FrameType) -> None:

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from distsgd.errors import require
+from distsgd.errors import require, require_shareable
 
 SHARDING = {
     "DEEPSPEED": "DeepSpeed",
@@ -28,7 +28,7 @@ def check_settings(settings: Mapping[str, Any]) -> None:
 def check_backend(key: str, value: object, backend: str) -> None:
     """`backend` is the name of one of Accelerate's distributed types."""
     problem = f"{SHARDING.get(backend)} averages the gradients and takes the steps by itself, so no method can run"
-    require(backend not in SHARDING, key, value, problem, INSTEAD)
+    require_shareable(backend not in SHARDING, key, value, problem, INSTEAD)
 
 
 def check_accelerator(accelerator: Any, is_elastic: bool) -> None:

@@ -10,7 +10,7 @@ from importlib import import_module
 from types import ModuleType
 from typing import Any
 
-from distsgd.core.joined import joined, noting_refusals
+from distsgd.core.joined import method_of_run, noting_refusals
 from distsgd.core.output import print_warnings, survive_lost_output
 from distsgd.core.script_process import has_ended_on_purpose
 from distsgd.integrations import first_seed, own_order
@@ -29,11 +29,6 @@ def adapt(module: ModuleType) -> None:
     ADAPTERS[module.__name__](module)
     if not module.__name__.startswith(("torch", "distsgd.")):
         first_seed.give_unless_seeded()
-
-
-def _method() -> str:
-    launcher = joined()
-    return (launcher and launcher.method) or "auto"
 
 
 def _ours(name: str) -> Any:
@@ -103,7 +98,7 @@ def _transformers(module: Any) -> None:
 
     def train(original: Callable[..., Any], trainer: Any, *arguments: Any, **options: Any) -> Any:
         if not _ours("transformers").is_distributed(trainer):
-            _ours("transformers").distribute(trainer, _method())
+            _ours("transformers").distribute(trainer, method_of_run())
         return original(trainer, *arguments, **options)
 
     _around(module.Trainer, "create_accelerator_and_postprocess", create_accelerator)
@@ -114,7 +109,7 @@ def _accelerate(module: Any) -> None:
     def prepare(original: Callable[..., Any], accelerator: Any, *objects: Any, **options: Any) -> Any:
         if getattr(accelerator, "belongs_to_trainer", False) or hasattr(accelerator, "distsgd"):
             return original(accelerator, *objects, **options)
-        return _ours("accelerate").make_elastic(accelerator, _method(), {}).prepare(*objects, **options)
+        return _ours("accelerate").make_elastic(accelerator, method_of_run(), {}).prepare(*objects, **options)
 
     _around(module.Accelerator, "prepare", prepare)
 
@@ -122,7 +117,7 @@ def _accelerate(module: Any) -> None:
 def _lightning(module: Any) -> None:
     def run(original: Callable[..., Any], trainer: Any, *arguments: Any, **options: Any) -> Any:
         if trainer.state.fn == "fit" and not hasattr(trainer.strategy, "team"):  # `DistributedStrategy` has its own
-            _ours("lightning.elastic").attach(trainer, _ours("elastic.team").Team(_method(), {}))
+            _ours("lightning.elastic").attach(trainer, _ours("elastic.team").Team(method_of_run(), {}))
         return original(trainer, *arguments, **options)
 
     _around(module.Trainer, "_run", run)

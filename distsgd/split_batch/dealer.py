@@ -2,6 +2,7 @@
 
 import math
 import sys
+from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from functools import reduce
 from operator import or_
@@ -16,6 +17,7 @@ from distsgd.split_batch import messages
 from distsgd.split_batch.batch_norm import LEAST_SAMPLES, BatchNorms
 from distsgd.split_batch.checks.checker import Checker
 from distsgd.split_batch.checks.checking import Checks
+from distsgd.split_batch.cutting.proofs import FIRST_PAUSE, Change, Proofs
 from distsgd.split_batch.debts import Debts
 from distsgd.split_batch.exactness import Inexact
 from distsgd.split_batch.lockstep import choice
@@ -46,6 +48,19 @@ class Report(NamedTuple):
     has_probes: float = 0.0
     has_worked: float = 0.0  # see `Speed`
     may_be_led: float = 0.0
+    must_be_alone: float = 0.0
+    loss_change: float = 0.0  # see `Change`
+    answered: float = -1.0  # the step at which it was asked for its last proof
+    answer: Sequence[float] = Cutting()
+
+    @property
+    def row(self) -> list[float]:
+        return [*self[:-1], *self.answer]  # type: ignore[list-item]
+
+    @classmethod
+    def of(cls, row: Sequence[float]) -> "Report":
+        numbers = len(cls._fields) - 1
+        return cls._make([*row[:numbers], row[numbers:]])
 
     def machine(self, rank: int) -> Machine:
         return Machine(rank, int(self.processes), int(self.batch_size), self.whole_s, self.cut_s)
@@ -70,6 +85,7 @@ class Agreed:
     has_batch_norm: bool = False  # that is not frozen
     is_forced: bool = False  # batches are cut although their loss speaks against it
     checks: Checks = field(default_factory=Checks)
+    proofs: Proofs = field(default_factory=Proofs)
     is_led: bool = False  # the first machine gives orders. Otherwise all are in lockstep, and deal together
     next_deal: int = 0  # the step, if they step ahead
     last_deal: int = 0
@@ -79,10 +95,16 @@ class Agreed:
     def __post_init__(self) -> None:
         self.inexact = self.inexact or (0 if self.was_exact else int(Inexact.UNRECORDED))
 
+    @property
+    def is_testing(self) -> bool:
+        """Whether an added machine is being checked, or runs a proof."""
+        return self.checks.is_running or self.proofs.prover is not None
+
     def state_dict(self) -> dict[str, Any]:
         deal = self.deal and [[*map(list, self.deal.machines)], [*self.deal.step]]
         parts = {"cutting": [*map(int, self.cutting)], "debts": vars(self.debts), "balance": [*self.balance]}
         parts["checks"] = vars(self.checks)
+        parts["proofs"] = vars(self.proofs)
         parts["swings"] = vars(self.swings)
         return vars(self) | parts | {"deal": deal, "was_exact": not self.inexact}
 
@@ -90,7 +112,8 @@ class Agreed:
     def of(cls, state: dict[str, Any]) -> "Agreed":
         agreed = cls(**state)
         agreed.deal = state["deal"] and Deal(tuple(map(Machine._make, state["deal"][0])), Step(*state["deal"][1]))
-        agreed.cutting = Cutting(*state["cutting"])
+        agreed.cutting = Cutting(*state["cutting"]) if "proofs" in state else Cutting()  # 9d4f8c29 has guessed it
+        agreed.proofs = Proofs(**state.get("proofs", {}))
         agreed.debts = Debts(**state["debts"])
         agreed.balance = Balance(*state["balance"])
         agreed.checks = Checks(**state["checks"]) if "checks" in state else Checks(spared=[*agreed.arrivals])
@@ -115,6 +138,8 @@ class Dealer:
         self.batch_norms = BatchNorms(stepper.flat.model, options.other_modules)
         options.other_modules = ()  # the script may want to free them
         self.mark = 0
+        self.loss_change = Change(0)
+        self.answer = -1, Cutting()  # see `Report`
         self.total = sys.maxsize  # of steps
         self.calls = 1  # of `share` in the last step
         self.chosen_for: set[int] = set()  # the ranks whose links "auto" has measured
@@ -161,7 +186,8 @@ class Dealer:
         options = self.options
         if self.settings.cut is False or self.agreed.cutting.loss == Loss.JOINT or options.together:
             return 0
-        if self._spares_batch_norm:
+        joins_batches = options.shape.processes > 1 and not options.is_free
+        if self._spares_batch_norm or (self.insists and joins_batches and self.agreed.cutting.loss == Loss.TOKEN_MEAN):
             return 0
         return options.grain * (1 if not self.agreed.has_batch_norm else 2 if self.settings.cut else LEAST_SAMPLES)
 
@@ -179,10 +205,22 @@ class Dealer:
     def may_be_led(self) -> bool:
         """Whether a machine could follow the steps by their gradients, and get samples only when it is on time."""
         options = self.options
-        method = self.stepper.method
-        is_exact = type(method.algorithm) is AllReduce and method.keeps_workers_equal
         is_bound = self.settings.quotas or options.reads_ahead or options.together or self.stepper.reduction.sharded
-        return is_exact and options.may_be_led and not is_bound
+        return self._has_exact_method and options.may_be_led and not is_bound
+
+    @property
+    def _has_exact_method(self) -> bool:
+        return type(self.stepper.method.algorithm) is AllReduce and self.stepper.method.keeps_workers_equal
+
+    @property
+    def insists(self) -> bool:
+        """Whether the user wants the script's own result, even if other machines cannot help then."""
+        return self._has_exact_method and not (self.chooser or self.settings.cut)
+
+    @property
+    def why_alone(self) -> str:
+        why = self.options.why_alone
+        return f"{why}. --set cut=true shares the steps anyway" if why and self.insists else ""
 
     @property
     def repeats_exactly(self) -> bool:
@@ -228,9 +266,59 @@ class Dealer:
         agreed.inexact |= Inexact.OTHER_RESULT * agreed.checks.was_too_late
         agreed.has_batch_norm = any(each.has_batch_norm for each in reports.values())
         self._compare_marks([each.mark for each in reports.values() if each.mark])
-        if agreed.inexact & Inexact.OTHER_LOSS and agreed.cutting.loss != Loss.JOINT and not self.settings.cut:
-            agreed.cutting = Cutting(Loss.JOINT)
-            self.announcer.keep_whole(messages.OTHER_LOSS)
+        self._follow_proofs(reports)
+
+    def _follow_proofs(self, reports: dict[int, Report]) -> None:
+        agreed = self.agreed
+        proofs = agreed.proofs
+        if (change := int(reports[min(reports)].loss_change)) and not self._is_cutting_final:
+            proofs.doubted = [*map(int, agreed.cutting)] if change & Change.WAS_CUT else proofs.doubted
+            self._forget_proof()
+            if change & Change.RETURNED:
+                self._take_cutting(Cutting(Loss.JOINT))
+        if proofs.prover is not None and (report := reports.get(proofs.prover)) and report.answered == proofs.asked_at:
+            proofs.note_answer(self.stepper.worker.step)
+            self._take_cutting(Cutting(*map(int, report.answer)))
+
+    def note_wrong(self, rank: int) -> None:
+        """A machine that computes something else has proven nothing."""
+        if rank == self.agreed.proofs.last_prover:
+            self._forget_proof()
+
+    def _forget_proof(self) -> None:
+        self.agreed.cutting = Cutting()
+        self.agreed.is_forced = False
+        self.agreed.proofs.prover = None
+        self.agreed.proofs.due_at = 0
+
+    @property
+    def _is_cutting_final(self) -> bool:
+        loss = self.agreed.cutting.loss
+        return loss == Loss.JOINT or self.agreed.is_forced or (loss != Loss.UNKNOWN and not self.has_probes)
+
+    def plan_proof(self, machines: list[Machine]) -> None:
+        """Ask an added machine for one if that is due, and if cutting would pay."""
+        agreed = self.agreed
+        proofs = agreed.proofs
+        step = self.stepper.worker.step
+        able = [each.rank for each in machines[1:] if each.batch_size >= 2 * self.options.grain and self.has_probes]
+        proofs.prover = proofs.prover if proofs.prover in able else None
+        if self._is_cutting_final or proofs.prover is not None or step < proofs.due_at:
+            return
+        if not self._wants_to_cut(machines):
+            return
+        if not self.has_probes:
+            self._take_cutting(self.options.cutting if self.options.cutting.loss else Cutting(Loss.JOINT))
+        elif able:
+            if step > proofs.due_at + FIRST_PAUSE:
+                self._forget_proof()
+            proofs.prover = able[-1]
+            proofs.asked_at = step
+
+    @property
+    def is_proving(self) -> bool:
+        proofs = self.agreed.proofs
+        return proofs.prover == self.stepper.worker.rank and proofs.asked_at != self.answer[0] and self.has_probes
 
     def name_whole_batches(self, machines: list[Machine]) -> None:
         if self._spares_batch_norm and len(machines) > 1 and self._would_cut(machines):
@@ -252,17 +340,19 @@ class Dealer:
         is_new = life != self.life
         state = stepper.inner.lr, self.agreed.inexact, self.batch_norms.are_live, self.mark
         abilities = self.has_probes, speed.has_worked, self.may_be_led
+        findings = bool(self.why_alone), int(self.loss_change), *self.answer
         self.mark = 0
+        self.loss_change = Change(0)
         self.life = life
         self.spent_s = []
-        return Report(*self.own[1:], speed.is_settled, is_new, spent_s, *state, *abilities)
+        return Report(*self.own[1:], speed.is_settled, is_new, spent_s, *state, *abilities, *findings)
 
     def _compare_marks(self, marks: list[float]) -> None:
         if len({*marks}) < len(marks):
             self.agreed.inexact |= int(Inexact.SAME_SAMPLES)
             self.announcer.name_same_samples()
 
-    def wants_to_cut(self, machines: list[Machine]) -> bool:
+    def _wants_to_cut(self, machines: list[Machine]) -> bool:
         step = self.step
         best = Deal.best(machines, step)
         return bool(best.step.grain or self._joins_batches(best) or (step.grain and self.agreed.debts.owed))
@@ -271,9 +361,14 @@ class Dealer:
         is_cuttable = self.agreed.cutting.loss != Loss.JOINT and not self.options.together
         return is_cuttable and Deal.best(machines, self.step._replace(grain=self.options.grain)).step.grain > 0
 
-    def take_cutting(self, found: Cutting) -> None:
+    def _take_cutting(self, found: Cutting) -> None:
         agreed = self.agreed
+        if agreed.proofs.doubted not in ([], [*found]):
+            agreed.inexact |= int(Inexact.OTHER_LOSS)
+        agreed.proofs.doubted = []
         agreed.is_forced = found.loss == Loss.JOINT and bool(self.settings.cut)
         agreed.cutting = Cutting(Loss.MEAN) if agreed.is_forced else found
         if agreed.cutting.loss == Loss.JOINT:
-            self.announcer.keep_whole(self.options.why_whole)
+            self.announcer.keep_whole(messages.NO_PROOF)
+            agreed.chosen_for_s = 0.0
+            self.chosen_for = set()

@@ -8,7 +8,8 @@ from distsgd.split_batch.quotas import Deal
 
 NOTABLE = 0.15  # a smaller change of the quota only shows in `distsgd status`
 SMALL_FOR_BATCH_NORM = f"BatchNorm would see fewer than {LEAST_SAMPLES} samples in a part"
-OTHER_LOSS = "its loss has a term that needs all samples, and that was not there when it was examined"
+NO_PROOF = "its parts have not given the gradient of the whole, as with in-batch negatives or unmasked padding"
+SENDS_LESS = "--method auto would send less, but is not exact"
 SAME_SAMPLES = (
     "gets THE SAME SAMPLES as another machine for other indices, so its dataset probably draws them by itself. "
     "Let it use the index, or the global generators without a fixed seed in worker_init_fn"
@@ -24,12 +25,12 @@ PLACEHOLDERS = ". Its script still gets batches, which train nothing, so ignore 
 JOINS = "finds that one pass must hold samples of several of the script's batches. With its loss, that is NOT EXACT"
 NO_QUOTAS = (
     "CANNOT KEEP THE QUOTAS, because a step cannot be split. So one machine does all the work. "
-    "To deal out whole steps, leave out --method, or use --method split_local_sgd"
+    "To deal out whole steps, use --method split_local_sgd"
 )
 COARSE_QUOTAS = "CANNOT KEEP THE QUOTAS, because a step has too few parts. So a machine gets no work"
 UNSTABLE = "finds that step_ahead is UNSTABLE at this learning rate: the provisional steps overshoot"
 NAME_ANOTHER = ". Lower the rate, or leave out --method"
-CANNOT_FOLLOW = "its link cannot carry one gradient in each step"
+CANNOT_FOLLOW = f"its link cannot carry one gradient in each step. {SENDS_LESS}"
 LOSSES = {Loss.MEAN: "a mean over samples", Loss.TOKEN_MEAN: "a mean over tokens", Loss.SUM: "a sum"}
 
 
@@ -69,7 +70,7 @@ class Announcer:
             kind = "a mean with class weights" if cutting.has_class_weights else LOSSES[Loss(cutting.loss)]
             effect = "BatchNorm then sees only a part of each, which is NOT EXACT. " * has_batch_norm
             self._say_once(
-                f"cuts the batches of {deal.step.batch_size} samples, and takes their loss for {kind}. {effect}"
+                f"cuts the batches of {deal.step.batch_size} samples, whose loss is {kind}. {effect}"
                 "--set cut=false keeps them whole"
             )
 
@@ -83,6 +84,10 @@ def partial(names: Sequence[str]) -> str:
     return f"shares its steps, so these values of its script cover only THIS MACHINE'S SAMPLES: {', '.join(names)}"
 
 
+def reads_parts(names: Sequence[str]) -> str:
+    return f"the script reads values that would lack the other machines' samples ({', '.join(names)})"
+
+
 def slow_link(spent_s: float, without_s: float, is_auto: bool) -> str:
-    advice = "" if is_auto else '. Without --method, "auto" would look for a way that sends less'
+    advice = "" if is_auto else f". {SENDS_LESS}"
     return f"with it and its link, a step takes {spent_s:.3g} s instead of {without_s:.3g} s{advice}"

@@ -63,7 +63,7 @@ class Opening:
         """Return False if the step cannot begin yet. The machine must then pass the top of its loop again."""
         dealer = self.dealer
         if not self.orders.are_given and self._lockstep.stays_alone():
-            self._standby.publish(dealer.machines, dealer.step, dealer.total)
+            self._standby.publish(dealer)
             return True
         with plain_arithmetic(self._stepper.flat.device), self._stepper.watch:
             order = self._agree(is_repeat)
@@ -71,7 +71,7 @@ class Opening:
             self._turn_away(order)
             return False
         if dealer.speed.is_settled and not dealer.agreed.is_guess and (self.orders.leads or not self.orders.are_given):
-            self._standby.publish(dealer.machines, dealer.step, dealer.total)
+            self._standby.publish(dealer)
         return True
 
     def _agree(self, is_repeat: bool) -> Order:
@@ -86,7 +86,7 @@ class Opening:
         if why := self._deal(is_repeat) if self._lockstep.is_due else None:
             return Order(OrderKind.LEAVE, step, {"why": self._exit_for(why), "text": why})
         is_chosen = dealer.chooser is None or dealer.agreed.chosen_for_s > 0
-        is_calm = len(dealer.machines) > 1 and not (is_repeat or dealer.agreed.checks.is_running)
+        is_calm = len(dealer.machines) > 1 and not (is_repeat or dealer.agreed.is_testing)
         if is_chosen and is_calm and self._lockstep.are_all_leadable and dealer.may_be_led:
             orders.begin(known=[each.rank for each in dealer.machines])
             return self._agree(is_repeat)

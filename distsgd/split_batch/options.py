@@ -1,6 +1,6 @@
 """What an adapter and a `Split` tell each other."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Any, NamedTuple
@@ -35,7 +35,7 @@ class StepOptions:
     shape: Shape  # of the run
     own: Shape  # of this machine's script
     is_free: bool  # a step may have any number of passes. Otherwise each of the script's batches gets exactly one
-    find_cutting: Callable[[], Cutting]
+    cutting: Cutting = field(default_factory=Cutting)  # if the script has promised it. Otherwise it is proven
     may_repeat: bool = True  # a step, after a failure. Otherwise later steps make up the lost samples
     may_add_passes: bool = True  # to a step that is free. Each has one backward pass, which only adds to the gradient
     may_be_led: bool = True  # it can learn of its samples only when their step begins
@@ -46,7 +46,8 @@ class StepOptions:
     together: int = 0
     needs_multiples: bool = False  # of the grain in each part, as DataParallel does
     allows_larger_pass: bool = True  # than this machine's batch size
-    why_whole: str = "cutting it may change its gradient, as with in-batch negatives or a Dice loss"
+    why_alone: str = ""  # shared steps would not give the script's own result
     other_modules: Sequence[Any] = ()  # that the script may run beside its model, such as a frozen backbone
-    partial: list[str] = field(default_factory=list)  # the script's values that cover only this machine's samples
-    of_loss: list[str] = field(default_factory=list)  # and those that do unless it gets the whole batch's loss
+    partial: list[str] = field(default_factory=list)  # the script's values that would lack the others' samples
+    of_loss: list[str] = field(default_factory=list)  # and those that would unless it gets the whole batch's loss
+    logged: list[str] = field(default_factory=list)  # what its framework logs of this machine's samples

@@ -9,6 +9,7 @@ from distsgd.core.environment import env
 from distsgd.core.meeting.bucket import Bucket
 from distsgd.core.meeting.store import Store
 from distsgd.split_batch import quotas
+from distsgd.split_batch.messages import SENDS_LESS
 from distsgd.split_batch.quotas import Deal, Machine, Step
 
 PROBE_BYTES = 1 << 20
@@ -23,6 +24,7 @@ class Figures(NamedTuple):
     steps_left: int
     state_bytes: int  # for which they wait when a machine joins
     step_bytes: int  # that each step sends, if the method is fixed and sends whole gradients
+    why_alone: str = ""
 
     @classmethod
     def of(cls, row: list[Any]) -> "Figures":
@@ -35,6 +37,8 @@ class Figures(NamedTuple):
 
 def objection(figures: Figures, own: Machine, bytes_per_s: float) -> str | None:
     """Return why this machine should stay away. If it could not time itself, it counts as fast as the fastest."""
+    if figures.why_alone:
+        return figures.why_alone
     if not own.whole_s:
         fastest = max(figures.machines, key=lambda each: each.speed)
         own = own._replace(whole_s=fastest.whole_s, cut_s=fastest.cut_s)
@@ -44,7 +48,8 @@ def objection(figures: Figures, own: Machine, bytes_per_s: float) -> str | None:
     link = f"its link of about {bytes_per_s / 1.25e5:.3g} Mbit/s"
     together_s = max(Deal.best(machines, figures.step).seconds(), figures.step_bytes / bytes_per_s)
     if together_s > figures.step_s and own.speed < 2 * sum(each.speed for each in figures.machines):
-        return f"{link} needs {together_s:.3g} s for a gradient, and a step takes {figures.step_s:.3g} s without it"
+        alone = f"a step takes {figures.step_s:.3g} s without it"
+        return f"{link} needs {together_s:.3g} s for a gradient, and {alone}. {SENDS_LESS}"
     saved_s = figures.steps_left * (figures.step_s - min(together_s, quotas.alone_s(machines, figures.step)))
     if (handover_s := figures.state_bytes / bytes_per_s) > saved_s:
         return f"{link} needs {handover_s:.3g} s for the training's state, and it would save only {saved_s:.3g} s"

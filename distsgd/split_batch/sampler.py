@@ -30,7 +30,7 @@ def terms_of(shape: Shape, own: Shape, is_sharded: bool) -> StepOptions:
         shape=shapes[0],
         own=shapes[1],
         is_free=False,
-        find_cutting=lambda: Cutting(Loss.MEAN),
+        cutting=Cutting(Loss.MEAN),
         may_be_led=False,
         grain=own.accumulation,
     )

@@ -14,12 +14,14 @@ from distsgd.own_loop.auto.chooser import Chooser
 from distsgd.own_loop.elastic import handover
 from distsgd.own_loop.elastic.membership import ElasticLoop
 from distsgd.own_loop.ranks.together import say
+from distsgd.own_loop.script.flat_model import local
 from distsgd.own_loop.steps import plain_arithmetic
 from distsgd.split_batch import messages, quotas
 from distsgd.split_batch.attempt import Attempt, total_of
 from distsgd.split_batch.checks.past import Past
 from distsgd.split_batch.checks.probes import Probe
 from distsgd.split_batch.closing import Closer
+from distsgd.split_batch.cutting.proofs import Change
 from distsgd.split_batch.dealer import Agreed, Dealer
 from distsgd.split_batch.division import Division
 from distsgd.split_batch.exactness import Inexact
@@ -36,6 +38,7 @@ from distsgd.split_batch.speed import Timer, busy_s
 from distsgd.split_batch.work import Work
 
 T = TypeVar("T")
+MOST_FORMS = 16
 IDLE_STEPS = 16  # and after twice as many, and so on
 NOT_REPEATED = (
     "cannot make its script repeat this step, which is NOT EXACT. Later steps with room make up the lost samples"
@@ -72,6 +75,7 @@ class Split:
         self._past = Past(partial(say, loop.stepper))
         self._attempt: Attempt | None = None
         self._before_repeat: list[Any] | None = None  # the shared objects' states
+        self._forms: list[object] = []  # of the script's losses, the latest last
         self._short_evaluations = 0
         self._idle_steps = 0  # of the first machine in a row
         loop.use_split_batch(self.orders)
@@ -125,6 +129,10 @@ class Split:
     @property
     def parameters(self) -> Sequence[Tensor]:
         return self._stepper.flat.parameters
+
+    @property
+    def weights_and_buffers(self) -> list[Tensor]:
+        return [*map(local, self.parameters), *self._stepper.flat.statistics()]
 
     @property
     def is_sharded(self) -> bool:
@@ -269,7 +277,8 @@ class Split:
                 self._loop.transport.contributors = set()
         if not self.is_alone:
             self._random.use_own(self._worker.step)
-        return self._division.share(self._attempt, batches, was_read, self._is_checked or self._must_time_itself)
+        probes = not self.dealer.is_proving and (self._is_checked or self._must_time_itself)
+        return self._division.share(self._attempt, batches, was_read, probes)
 
     @property
     def _is_checked(self) -> bool:
@@ -296,6 +305,21 @@ class Split:
     def note_inexact(self, reason: Inexact = Inexact.UNRECORDED) -> None:
         self.dealer.agreed.inexact |= int(reason)
 
+    def keep_alone(self, why: str) -> None:
+        """Note that shared steps would not give the script's own result."""
+        self.options.why_alone = self.options.why_alone or why
+
+    def note_form(self, form: object) -> None:
+        """Note that of a real pass's loss. A proof only holds while it stays."""
+        forms = self._forms
+        if forms and form != forms[-1]:
+            self.dealer.loss_change |= Change.RETURNED if form in forms else Change.NEW
+        self._forms = [*(each for each in forms[-MOST_FORMS:] if each != form), form]
+
+    @property
+    def _is_cut_unproven(self) -> bool:
+        return bool(self.dealer.loss_change) and self.cuts and not (self.is_alone or self.dealer.agreed.is_forced)
+
     def note_loader(self, workers: int, sample_s: float, has_restarted: bool) -> None:
         self.dealer.speed.reading_s = sample_s
         self.dealer.speed.round_steps = max(
@@ -321,11 +345,11 @@ class Split:
         if self._attempt:
             self._attempt.losses.append((loss.data, weight))
 
-    def weights(self, work: Work, tokens: Sequence[Sequence[float]] = (), is_sum: bool = False) -> list[float]:
+    def weights(self, work: Work, tokens: Sequence[Sequence[float]] = ()) -> list[float]:
         """Return the factor for each pass's loss. `tokens` counts those of each sample, if `needs_tokens`."""
         machines = len(self.deal.machines) if self._shares_gradients else 1 / (work.fraction or 1)
         factor = machines * self.options.own.processes / self.options.shape.processes
-        if is_sum or self.cutting.loss == Loss.SUM:
+        if self.cutting.loss == Loss.SUM:
             return [factor * bool(parts) for parts in work.parts]
         counts = work.counts(tokens)
         sizes: Sequence[float] = work.sizes
@@ -385,7 +409,8 @@ class Split:
                 self._closer.loss = attempt.kept_loss + total_of(attempt.losses)
             return True
         present = [] if self.only_follows else self._closer.delivered(attempt)
-        return present == self.deal.ranks or self._ends_without_others(attempt, present)
+        is_void = self._is_cut_unproven and self.leads and self.dealer.repeats_exactly and self._loop.local.size == 1
+        return (present == self.deal.ranks and not is_void) or self._ends_without_others(attempt, present)
 
     def _ends_without_others(self, attempt: Attempt, present: list[int]) -> bool:
         """Return whether the step is complete, although only the samples of the `present` machines have arrived."""
@@ -435,9 +460,12 @@ class Split:
         closing = self._closer.follow(attempt) if self._takes_orders else None
         if self.leads:
             self._closer.close(attempt, is_empty, self._savings.saved_s)
-        has_whole_loss = self._show_whole_loss(attempt)
+        if self._is_cut_unproven:
+            self.dealer.loss_change |= Change.WAS_CUT
+        if names := [*self.options.partial, *(() if self._show_whole_loss(attempt) else self.options.of_loss)]:
+            self.keep_alone(messages.reads_parts(names))
         if attempt.own_samples != attempt.samples:
-            self._name_partial([*self.options.partial, *(() if has_whole_loss else self.options.of_loss)])
+            self._name_partial([*names, *self.options.logged])
         self._worker.quota = attempt.own_samples / attempt.samples
         self._worker.late.tokens = attempt.tokens
         self._random.use_scripts()
@@ -462,10 +490,9 @@ class Split:
             self._past.note(partial(float, self.loss))
 
     def _show_whole_loss(self, attempt: Attempt) -> bool:
-        """If a mean is the step's only loss, give it the whole batch's value. Scripts decide by it."""
-        is_one_mean = len(attempt.losses) == 1 and self.cutting.loss != Loss.SUM
-        is_known = is_one_mean and self._shares_gradients and not (self.is_alone or self.options.is_free)
-        if is_known:
+        """If the step has only one loss, give it the whole batch's value. Scripts decide by it."""
+        is_known = len(attempt.losses) == 1 and self._shares_gradients and not self.options.is_free
+        if is_known and not self.is_alone:
             attempt.losses[0][0].fill_(self.loss * attempt.new_samples / attempt.samples)  # others may be made up
         return is_known
 

@@ -1,15 +1,16 @@
 """Keeps a machine that cannot help out of the training, so that nobody waits for it. It still gets the final model."""
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any
 
 from distsgd.core.elastic.rendezvous import is_fresh
 from distsgd.core.environment import env
 from distsgd.own_loop.auto.facts import model_bytes
 from distsgd.own_loop.elastic.membership import ElasticLoop
+from distsgd.split_batch.dealer import Dealer
 from distsgd.split_batch.prospects import Figures, download_rate, objection
-from distsgd.split_batch.quotas import Machine, Step
+from distsgd.split_batch.quotas import Machine
 
 FIGURES = "speeds"  # in a member's record
 STATE_SIZES = 3  # the model, and the two vectors of Adam or of split_local_sgd
@@ -32,12 +33,13 @@ class Standby:
         self._measure_at_s = -math.inf
         self._has_published = False
 
-    def publish(self, machines: Sequence[Machine], step: Step, total: int) -> None:
+    def publish(self, dealer: Dealer) -> None:
         """Tell those who wait how fast the members are."""
         stepper = self.loop.stepper
         state_bytes = self._model_bytes * STATE_SIZES
         step_bytes = self._model_bytes * (stepper.method.keeps_workers_equal and not stepper.chooser)
-        figures = Figures([*machines], step, total - stepper.worker.step, state_bytes, step_bytes)
+        steps_left = dealer.total - stepper.worker.step
+        figures = Figures([*dealer.machines], dealer.step, steps_left, state_bytes, step_bytes, dealer.why_alone)
         membership = self.loop.lifecycle.membership
         membership.report = membership.report | {FIGURES: figures}
         if not self._has_published:

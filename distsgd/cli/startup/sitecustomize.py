@@ -31,7 +31,8 @@ WATCHED = {
     "distsgd.participant.optimizer",
 }
 MUTED = {
-    *("torch.jit", "safetensors", "tokenizers", "pyarrow"),
+    *("torch.jit", "safetensors", "tokenizers", "pyarrow", "pyarrow.parquet.core", "pyarrow.feather"),
+    *("sqlite3.dbapi2", "h5py", "cv2"),
     *("http.client", "httpx", "httpx2"),
     *("huggingface_hub.hf_api", "wandb", "mlflow.tracking.client"),
 }

@@ -15,7 +15,7 @@ from torch.utils.data import DataLoader, SequentialSampler
 from distsgd.core.choosing import USUAL_STEPS
 from distsgd.core.joined import noting_refusals
 from distsgd.core.variables import variables
-from distsgd.errors import ConfigError, require
+from distsgd.errors import UnshareableError, require_shareable
 from distsgd.integrations.accelerate.schedules import fit_schedules, schedulers_of
 from distsgd.integrations.accelerate.split import SplitAccelerator, as_on_first_machine
 from distsgd.integrations.elastic.loader import SharedLoader
@@ -24,7 +24,6 @@ from distsgd.integrations.elastic.team import ONLY_ONE, Team
 from distsgd.integrations.muting.stages import MUTING
 from distsgd.integrations.parts import put_inside
 from distsgd.integrations.patching import surround, surround_all
-from distsgd.integrations.pytorch.loops import running_loops
 from distsgd.integrations.script_loop import ending
 from distsgd.integrations.script_loop.feeds import SplitBatches, feed_of
 from distsgd.integrations.script_loop.loaders import ScriptLoader
@@ -89,7 +88,7 @@ class ElasticAccelerator:
         if optimizers:
             self._end_earlier_training()
         found = self._found
-        require(len(optimizers) + (found.optimizer is not None) < 2, "optimizers", ..., *ONLY_ONE)
+        require_shareable(len(optimizers) + (found.optimizer is not None) < 2, "optimizers", ..., *ONLY_ONE)
         prepared = self._prepare(*objects, **options)
         results = [*prepared] if len(objects) > 1 else [prepared]
         loaders = []
@@ -113,9 +112,9 @@ class ElasticAccelerator:
             return self.loop
         accelerator = self.accelerator
         outer = self._found.optimizer
-        require(outer, "optimizer", ..., "was not prepared before the first batch", "pass it to prepare()")
+        require_shareable(outer, "optimizer", ..., "was not prepared before the first batch", "pass it to prepare()")
         if (loader := self._found.loader) is None:
-            raise ConfigError("the training data", ..., "cannot be divided among the machines", NO_LOADER)
+            raise UnshareableError("the training data", ..., "cannot be divided among the machines", NO_LOADER)
         model = _model_of(outer.optimizer, [*map(accelerator.unwrap_model, accelerator._models)])
         objects = [each for each in gc.get_objects() if issubclass(type(each), Optimizer | LRScheduler)]
         schedulers = schedulers_of(outer, objects)
@@ -124,7 +123,7 @@ class ElasticAccelerator:
         if length.steps is None and self.team.method == "auto":
             log.warning('distsgd: "auto" assumes %d steps. To tell it better, %s', USUAL_STEPS, TOTAL)
         has_end = length.steps or loader.length or loader.has_endless_sampler  # the script then ends by itself
-        require(has_end, "the training data", ..., "has no length, so it would never end", TOTAL)
+        require_shareable(has_end, "the training data", ..., "has no length, so it would never end", TOTAL)
         optimizer = self.team.wrap(outer.optimizer, model, length.steps or USUAL_STEPS)
         _refuse_other_optimizers(optimizer, objects)
         put_inside(outer, optimizer)
@@ -134,7 +133,6 @@ class ElasticAccelerator:
         loop.ends_at_total = loader.length is None
         loop.on_batch = partial(setattr, loader.loader, "end_of_dataloader")  # a stream ends elsewhere
         if isinstance(feed, SplitBatches):
-            feed.position.best_values.add_sums(next((each.sums for each in running_loops()), ()))
             self._split = SplitAccelerator(accelerator, outer, loop, feed, schedulers)
         compared = self._split.compared if self._split else {ACCUMULATION: accumulation}
         assert self._found.data is not None
@@ -199,7 +197,7 @@ class ElasticAccelerator:
         if not self.accelerator.sync_gradients:
             return step(*arguments, **options)
         if self.loop is None or not (self._is_idle or self.loop.feed.has_batch):
-            raise ConfigError("the training data", ..., "is not divided among the machines", NO_LOADER)
+            raise UnshareableError("the training data", ..., "is not divided among the machines", NO_LOADER)
         return self.loop.step(partial(step, *arguments, **options))
 
     def _backward(self, backward: Callable[..., None], loss: Any, **options: Any) -> None:
@@ -254,7 +252,7 @@ def _unless_muted(log: Callable[..., None], *arguments: Any, **options: Any) -> 
 def _model_of(optimizer: Optimizer, models: Sequence[nn.Module]) -> nn.Module:
     trained = _parameters_of(optimizer)
     parts = [each for each in dict.fromkeys(models) if not trained.isdisjoint(each.parameters())]
-    require(parts, "model", ..., "was not prepared", "pass the model that the optimizer trains to prepare()")
+    require_shareable(parts, "model", ..., "was not prepared", "pass the model that the optimizer trains to prepare()")
     return parts[0] if len(parts) == 1 else nn.ModuleList(parts)
 
 
@@ -268,7 +266,7 @@ def _refuse_other_optimizers(ours: DistributedOptimizer, objects: Sequence[Any])
 
     def refuse(other: Optimizer, *_: object) -> None:
         with noting_refusals():
-            require(participant.is_over, "optimizers", type(other).__name__, *ONLY_ONE)
+            require_shareable(participant.is_over, "optimizers", type(other).__name__, *ONLY_ONE)
 
     for each in objects:
         if isinstance(each, Optimizer) and not _parameters_of(each) <= _parameters_of(ours.optimizers[0]):

@@ -15,7 +15,7 @@ from torch import Tensor
 
 from distsgd.core.joined import noting_refusals
 from distsgd.core.variables import uses
-from distsgd.errors import require
+from distsgd.errors import require, require_shareable
 from distsgd.integrations.patching import patched, surround, surround_in_class
 from distsgd.integrations.schedule_lengths import stated_length
 from distsgd.integrations.script_loop.feeds import SplitBatches
@@ -29,8 +29,8 @@ SEVERAL_BLOCKS = (
     "let the loader yield the small batches, and enter it once for each",
 )
 CLEARS_EARLY = (
-    "finds that the script calls zero_grad() inside accumulate(), before backward(). So only the last batch of a step "
-    "trains, and on several machines the result is NOT EXACT. Move zero_grad() after step()"
+    "the script calls zero_grad() inside accumulate(), before backward(), so only the last batch of a step trains. "
+    "Move zero_grad() after step()"
 )
 
 
@@ -100,10 +100,14 @@ class SplitAccelerator:
         """A split batch assumes that each batch has one `accumulate` block, and that their gradients add up."""
         passes = self.passes
         with noting_refusals():
-            require(self._count_at_backward in (None, self.accelerator.step), "--batch", "split", *SEVERAL_BLOCKS)
+            require_shareable(
+                self._count_at_backward in (None, self.accelerator.step), "--batch", "split", *SEVERAL_BLOCKS
+            )
         self._count_at_backward = self.accelerator.step
-        if self._has_cleared and not self._has_warned:
-            passes.participant.say(CLEARS_EARLY)
+        if self._has_cleared and passes.split.dealer.insists:
+            passes.split.keep_alone(CLEARS_EARLY)
+        elif self._has_cleared and not self._has_warned:
+            passes.participant.say(f"finds that {CLEARS_EARLY}. On several machines, the result is NOT EXACT")
             self._has_warned = True
         if self._has_cleared and passes.split.has_work and not passes.split.is_plain:
             passes.split.note_inexact(Inexact.CLEARED)

@@ -14,7 +14,7 @@ from typing import Any
 
 import torch
 
-from distsgd.errors import ConfigError, require
+from distsgd.errors import UnshareableError, require, require_shareable
 from distsgd.integrations import checks, supported
 from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.elastic.team import ONLY_ONE, Team
@@ -53,7 +53,7 @@ def attach(trainer: Any, team: Team) -> None:
     require(trainer.num_nodes == 1, "num_nodes", trainer.num_nodes, problem, "leave it out")
     for name in {kind.__name__ for each in trainer.callbacks for kind in type(each).__mro__} & {*TUNERS}:
         remedy = "run the Tuner once without distsgd, and put its result into the script"
-        raise ConfigError("callbacks", name, "would find another value on each machine", remedy)
+        raise UnshareableError("callbacks", name, "would find another value on each machine", remedy)
     if not any(isinstance(each, ElasticFit) for each in trainer.callbacks):
         base = import_module(package).Callback
         trainer.callbacks.insert(0, type("ElasticFit", (ElasticFit, base), {})(trainer, team))
@@ -102,7 +102,7 @@ class ElasticFit:
 
     def on_fit_start(self, trainer: Any, module: Any) -> None:
         """The optimizer is wrapped before Lightning loads a checkpoint into it."""
-        require(len(trainer.optimizers) == 1, "optimizers", len(trainer.optimizers), *ONLY_ONE)
+        require_shareable(len(trainer.optimizers) == 1, "optimizers", len(trainer.optimizers), *ONLY_ONE)
         self._stage = Stage.PREPARING
         self._optimizer = self.team.wrap(trainer.optimizers[0], module, self._total(is_loaded=False))
         trainer.strategy.optimizers = [show_inner(self._optimizer)]
@@ -110,11 +110,11 @@ class ElasticFit:
     def on_train_start(self, trainer: Any, module: Any) -> None:
         loaders = trainer.fit_loop._combined_loader.flattened
         problem, remedy = "only one can be divided among the machines", "join the datasets with ConcatDataset"
-        require(len(loaders) == 1 and self._loader, "train_dataloaders", len(loaders), problem, remedy)
+        require_shareable(len(loaders) == 1 and self._loader, "train_dataloaders", len(loaders), problem, remedy)
         assert self._loader is not None
         has_end = self._loader.length or trainer.max_steps > 0 or isinstance(trainer.limit_train_batches, int)
         has_end = has_end or self._loader.has_endless_sampler  # a callback then ends it
-        require(has_end, "the training data", ..., "has no length, so it would never end", "set max_steps")
+        require_shareable(has_end, "the training data", ..., "has no length, so it would never end", "set max_steps")
         schedules = trainer.lr_scheduler_configs
         scalers = filter(None, [getattr(trainer.precision_plugin, "scaler", None)])
         compared = {name: getattr(trainer, name) for name in COMPARED}

@@ -12,7 +12,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from distsgd.errors import require
+from distsgd.errors import require_shareable
 from distsgd.integrations.elastic.loader import PLACEHOLDER
 from distsgd.integrations.patching import surround
 from distsgd.integrations.split.passes import Passes
@@ -53,8 +53,8 @@ class SplitFit:
             "a training_step that takes dataloader_iter": "_DataLoaderIterDataFetcher" in kinds,
         }
         for name, is_there in obstacles.items():
-            require(not is_there, "--batch", "split", f"cannot work with {name}", "use --batch grow")
-        passes.options.partial.append("what training_step logs")
+            require_shareable(not is_there, "--batch", "split", f"cannot work with {name}", "use --batch grow")
+        passes.options.logged.append("what training_step logs")
         self.passes = passes
 
     def time_passes(self) -> None:

@@ -3,6 +3,7 @@
 import builtins
 import io
 import os
+import shlex
 import shutil
 import subprocess
 import threading
@@ -23,6 +24,7 @@ LOAD: Choice = PrivateFiles.to_load
 WRITE: Choice = PrivateFiles.to_write
 UPDATE: Choice = partial(PrivateFiles.to_write, keeps_content=True)
 APPEND: Choice = partial(PrivateFiles.to_write, keeps_content=True, appends=True)
+DATABASE: Choice = PrivateFiles.to_keep_open
 MAKE: Choice = PrivateFiles.to_make
 PATHS: dict[str, dict[str, dict[str, Choice | None]]] = {  # by module and function: its first parameters
     "os": {
@@ -37,6 +39,10 @@ PATHS: dict[str, dict[str, dict[str, Choice | None]]] = {  # by module and funct
     "torch.jit": {"save": {"m": None, "f": WRITE}, "load": {"f": READ}, "ScriptModule.save": {"": None, "f": WRITE}},
     "safetensors": {"serialize_file": {"tensor_dict": None, "filename": WRITE}, "safe_open": {"filename": LOAD}},
     "pyarrow": {"memory_map": {"path": READ}},
+    "pyarrow.parquet.core": {"ParquetWriter.__init__": {"": None, "where": WRITE}, "read_table": {"source": READ}},
+    "pyarrow.feather": {"write_feather": {"df": None, "dest": WRITE}},
+    "sqlite3.dbapi2": {"connect": {"database": DATABASE}},
+    "cv2": {"imwrite": {"filename": WRITE}},
     "tokenizers": {"Tokenizer.save": {"": None, "path": WRITE}, "Tokenizer.from_file": {"path": READ}},
 }
 
@@ -67,7 +73,8 @@ def divert_to(files: PrivateFiles | None) -> None:
         for name in ("rename", "replace"):
             _replace(os, name, _rename)
         _replace(shutil, "rmtree", _delete)
-        _replace(os, "system", _run)
+        _replace(os, "system", _system)
+        _replace(subprocess.Popen, "__init__", _start)
         _replace(subprocess.Popen, "wait", _run)
 
 
@@ -76,6 +83,15 @@ def adapt(module: ModuleType) -> None:
         kind, _, function = name.rpartition(".")
         if hasattr(owner := getattr(module, kind, None) if kind else module, function):
             _replace(owner, function, partial(_with_paths, parameters))
+
+
+def adapt_h5py(module: Any) -> None:
+    def open_file(
+        files: PrivateFiles, call: Call, /, file: Any, name: Any, mode: str = "r", *rest: Any, **more: Any
+    ) -> Any:
+        return call(file, _chosen(files, READ if mode == "r" else DATABASE, name), mode, *rest, **more)
+
+    _replace(module.File, "__init__", open_file)
 
 
 @contextmanager
@@ -165,6 +181,18 @@ def _delete(files: PrivateFiles, call: Call, /, path: Any, *rest: Any, **options
 def _run(files: PrivateFiles, call: Call, /, *arguments: Any, **options: Any) -> Any:
     files.forget_deletions()
     return call(*arguments, **options)
+
+
+def _system(files: PrivateFiles, call: Call, /, command: str) -> Any:
+    with undiverted():
+        folder = files.for_programs()
+    return _run(files, call, f"cd {shlex.quote(str(folder))} || exit\n{command}" if folder else command)
+
+
+def _start(files: PrivateFiles, call: Call, /, *arguments: Any, cwd: Any = None, **options: Any) -> Any:
+    with undiverted():
+        folder = files.for_programs()
+    return call(*arguments, cwd=cwd or folder, **options)
 
 
 def _rename(files: PrivateFiles, call: Call, /, src: Any, dst: Any, **options: Any) -> None:

@@ -48,6 +48,7 @@ class PrivateFiles:
         self.is_shared = is_shared  # the first machine has the same working folder
         self.is_muted = True  # otherwise the script only reads here what it finds nowhere else
         self.may_add = False  # real files, such as data that the script downloads
+        self.is_added = False
         self.is_replay = False
         self.makes_folders = False  # that the script would have made in an evaluation which this machine has left out
         self.doubts_loads = False  # the script may have chosen its best checkpoint by false numbers
@@ -102,6 +103,19 @@ class PrivateFiles:
         if not (keeps_content and source.exists()):
             self.recent.add(path)
         return twin
+
+    def to_keep_open(self, path: Path) -> Path:
+        """Return where native code may open a database. A first machine keeps writing to it after its replay."""
+        is_file = path.name != ":memory:" and "/file:" not in str(path)
+        return self.to_write(path, True, appends=True) if is_file and (self.is_added or self.is_replay) else path
+
+    def for_programs(self) -> Path | None:
+        """Return where other programs run, if the training has begun and the working folder is another machine's."""
+        if not (self.is_shared and self.makes_folders):
+            return None
+        for folder in (Path(), *(each for each in Path().iterdir() if each.is_dir())):
+            self.twin(folder.absolute()).mkdir(parents=True, exist_ok=True)
+        return self.twin(Path.cwd())
 
     def to_make(self, folder: Path) -> Path:
         """Return where the script may make a folder. In its own working folder, native code finds it too."""

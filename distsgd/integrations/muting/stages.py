@@ -137,6 +137,7 @@ class Muting:
                     files.unmute()
                 files.is_muted = stage is not Stage.FREE
                 files.may_add = stage is Stage.PREPARING and not files.is_shared
+                files.is_added = self.is_added
                 files.is_replay = stage is Stage.REPLAYING
                 files.makes_folders = self.is_added and stage is not Stage.PREPARING
             file_calls.divert_to(files if files.is_muted or any(files.files()) else None)

@@ -1,5 +1,6 @@
 """Hands a plain script's objects to a `ScriptLoop`, and says what it has taken them for."""
 
+import os
 import re
 import threading
 from collections.abc import Iterator
@@ -12,9 +13,9 @@ from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
 from distsgd.core.choosing import USUAL_STEPS
-from distsgd.core.joined import joined
+from distsgd.core.joined import joined, method_of_run
 from distsgd.core.variables import COUNTERS, variables
-from distsgd.errors import require
+from distsgd.errors import require, require_shareable
 from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.elastic.sources import length_of
 from distsgd.integrations.elastic.team import Team
@@ -37,6 +38,10 @@ from distsgd.participant.plan import Plan
 
 SIZES = *finding.ACCUMULATION, "batch_size"
 SAMPLE_COUNT = re.compile("tokens|seen|nimg|consumed")
+CANNOT_SPLIT = (
+    "draws its batches without a DataLoader, so only the first machine can train as the script alone would",
+    "with --batch grow, each machine adds a batch of its own",
+)
 KEEPS_STEPS = (
     "keeps the steps of each epoch, because the script sets its learning rate by hand. So an epoch goes through the "
     "data once for each machine. To end sooner, divide the epochs by their number, or use distsgd start"
@@ -67,7 +72,10 @@ class Parts(NamedTuple):
 
 def assemble(found: Found) -> Parts:
     launcher = joined()
-    team = Team((launcher and launcher.method) or "auto", {})
+    if found.loader is None and launcher and launcher.wants_own_result:
+        require(launcher.rank == 0, "the script", ..., *CANNOT_SPLIT)
+        os.environ.update(launcher._replace(machines=1).variables)
+    team = Team(method_of_run(), {})
     schedulers = schedulers_of(found.optimizers)
     scalers = [each for each in finding.living(torch.GradScaler) if each.is_enabled()]
     sets_rate = SETS_RATE in found.loop.names and not schedulers
@@ -89,7 +97,9 @@ def assemble(found: Found) -> Parts:
     per_epoch = source.per_epoch if source.is_endless else feed.length
     total = team.total_steps or finding.length_of_training(per_epoch)
     never_ends = loader is not None and feed.length is None and found.loop.takes_epoch
-    require(team.total_steps or not never_ends, "the training data", ..., "has no length, so it would never end", TOTAL)
+    require_shareable(
+        team.total_steps or not never_ends, "the training data", ..., "has no length, so it would never end", TOTAL
+    )
 
     models = [*found.models.values()]
     optimizer = team.wrap(found.optimizers, nn.ModuleList(models) if models[1:] else models[0], total or USUAL_STEPS)
@@ -103,8 +113,6 @@ def assemble(found: Found) -> Parts:
     accumulation = (loader and finding.number(finding.ACCUMULATION)) or 1
     loop = ScriptLoop(participant, feed, length, accumulation, Replay(progress.resumed_at))
     loop.sees_all_saves = True
-    if team.splits:
-        feed.position.best_values.add_sums(found.loop.sums)
     loop.counters = *COUNTERS, *found.loop.counters
     stepping = Stepping(loop, passes, found.optimizers)
     loop.on_batch = partial(setattr, stepping, "ends_epoch")
@@ -145,6 +153,9 @@ def _guesses(found: Found, total: int | None) -> Iterator[str]:
         f"trains {models} with {optimizers}, on {data}, for {steps} steps. "
         "To correct that, use --set model=NAME, --set loader=NAME or --set total_steps=N"
     )
+    if (launcher := joined()) and launcher.wants_own_result:
+        yield from [f"TRAINS ALONE, because the script {'; '.join(CANNOT_SPLIT)}"] * (found.loader is None)
+        return
     for name in filter(SAMPLE_COUNT.search, found.loop.sums):
         yield f"finds that {name} counts only THIS MACHINE'S SAMPLES. Let no learning rate or end depend on it"
     if found.loader is None:

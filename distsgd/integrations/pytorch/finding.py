@@ -94,4 +94,5 @@ def length_of_training(batches: int | None) -> int | None:
         return steps or next((each.passes for each in loops[:1]), None)
     epochs = (loops[1].passes or number(EPOCHS)) if loops[1:] else 1
     in_epochs = epochs and epochs * math.ceil(batches / (number(ACCUMULATION) or 1))
-    return min(filter(None, [steps, in_epochs]), default=None)
+    is_one_epoch = steps == batches  # as in `train_steps = len(loader)`
+    return in_epochs if in_epochs and is_one_epoch else min(filter(None, [steps, in_epochs]), default=None)

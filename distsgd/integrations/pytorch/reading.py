@@ -13,6 +13,7 @@ from distsgd.integrations.pytorch.refusals import NAME_LOADER, NO_LOADER, refusa
 from distsgd.integrations.pytorch.stepping import Stepping
 from distsgd.integrations.script_loop import ending
 from distsgd.integrations.script_loop.loop import Place
+from distsgd.integrations.split.data import IndexedData
 
 SLACK = 0.02  # of the batches in an epoch. Samplers that sort by length vary a little
 NEXT_TRAINING = "keep one loader, or make a new optimizer with each"
@@ -40,24 +41,36 @@ class FromLoader:
     def batches(self, loader: DataLoader[Any], loop: Loop | None, is_in_train_mode: bool) -> "Epoch | None":
         """Return None if the script reads this loader for something else."""
         trains = loop is not None and loop.trains and (is_in_train_mode or "train" in loop.names)
+        if trains and is_in_train_mode and call_site() in self._sites and not _is_like(loader, self.loader):
+            self._adopt(loader)
         if not _is_like(loader, self.loader):
             if trains and self._epoch() and not (self._has_backward or self._has_forward):
                 raise refusal("reads two loaders in each step", "join them into one dataset", NO_LOADER)
-            if trains and is_in_train_mode and call_site() in self._sites:
-                raise refusal("has replaced its training loader by another", NEXT_TRAINING)
             return None
         self.is_shared = trains or not self._sites or (loop is not None and call_site() in self._sites)
         if not self.is_shared:
             return None
         self._check_length(length_of(loader) or 0)
+        self.stepping.check_last_step()
         self._sites.add(call_site())
         self.close()
         epoch = Epoch(self, self.loop.batches())
         self._epoch = weakref.ref(epoch)
         return epoch
 
+    def _adopt(self, loader: DataLoader[Any]) -> None:
+        """Take the order of the next epochs from a new loader of the same dataset."""
+        data = self.stepping.passes.data if self.stepping.passes else None
+        is_alike = loader.dataset is self.loader.dataset and type(loader) is type(self.loader) is DataLoader
+        if not (isinstance(data, IndexedData) and is_alike and length_of(loader) == self._length):
+            raise refusal("has replaced its training loader by another", NEXT_TRAINING)
+        self.close()
+        data.use(loader)
+        self.loader = loader
+
     def _check_length(self, length: int) -> None:
-        if abs(length - self._length) > SLACK * self._length:
+        insists = self.stepping.passes is not None and self.stepping.passes.split.dealer.insists
+        if abs(length - self._length) > SLACK * self._length * (not insists):
             raise refusal(f"has changed its training loader from {self._length} to {length} batches", NEXT_TRAINING)
         if length != self._length:
             self.loop.participant.say(f"keeps {self._length} batches in this epoch, although the loader has {length}")
@@ -88,7 +101,9 @@ class FromLoader:
         if passes := self.stepping.passes:
             passes.options.may_repeat = False
             passes.options.reads_ahead = True
-            self.loop.participant.say(AHEAD)
+            passes.split.keep_alone("the script reads one batch ahead")
+            if not passes.split.dealer.insists:
+                self.loop.participant.say(AHEAD)
 
     def before_forward(self) -> None:
         self._has_forward = True

@@ -1,6 +1,6 @@
 """Why a plain script cannot be trained on several machines, and what to do about it."""
 
-from distsgd.errors import ConfigError
+from distsgd.errors import UnshareableError
 
 WRAP = """add these lines, as docs/own-loop.md explains:
     optimizer = distsgd.DistributedOptimizer(optimizer, model, "auto", total_steps=STEPS)
@@ -13,9 +13,9 @@ NAME_MODEL = "name its variable with --set model=NAME"
 NO_LOADER = "if each machine draws other batches although each has rank 0, pass --set loader=none"
 
 
-def refusal(problem: str, *remedies: str) -> ConfigError:
-    return ConfigError("the script", ..., problem, "; or ".join([*remedies, WRAP]))
+def refusal(problem: str, *remedies: str) -> UnshareableError:
+    return UnshareableError("the script", ..., problem, "; or ".join([*remedies, WRAP]))
 
 
-def other_optimizer(optimizer: object) -> ConfigError:
+def other_optimizer(optimizer: object) -> UnshareableError:
     return refusal(f"steps a {type(optimizer).__name__} that distsgd has not taken for its optimizer")

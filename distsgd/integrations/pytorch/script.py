@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from distsgd.core.joined import TAKES_PART, joined, noting_refusals, splits
 from distsgd.core.variables import script_frames
+from distsgd.errors import UnshareableError
 from distsgd.integrations.patching import surround_in_class
 from distsgd.integrations.pytorch.calls import for_script, is_scripts
 from distsgd.integrations.pytorch.earlier import may_split
@@ -163,7 +164,14 @@ class Script:
                 remedy = "yield from the loader inside `while True` instead"
                 raise refusal("keeps its batches in itertools.cycle(), so they cannot be divided again", remedy)
             self._begin(loop, loader if is_shared else None, is_vouched=True)
-        return self.training.batches(loader, loop, begun()) if self.training else None
+        try:
+            return self.training.batches(loader, loop, begun()) if self.training else None
+        except UnshareableError as error:
+            if not (self.training and self.training.go_on_alone(error.problem)):
+                raise
+        self._is_plain = self.training = None
+        self.leave_alone()
+        return None
 
     def _is_for_training(self, loader: Any, loop: Loop) -> bool:
         """One function may serve the training and the evaluation. Then the model's mode tells them apart."""

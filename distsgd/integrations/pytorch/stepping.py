@@ -77,7 +77,6 @@ class Stepping:
             if loss.numel() != 1:
                 raise refusal("calls backward() on a tensor that is not a loss", "use --batch grow")
             self.passes.find_partial_values()
-            self.passes.look_at(loss)
             self.passes.backward(backward, loss, unscaled)
 
     def settle(self) -> None:

@@ -13,7 +13,7 @@ from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
 from distsgd.core import torch_names
-from distsgd.core.joined import noting_refusals
+from distsgd.core.joined import Outcome, joined, noting_refusals
 from distsgd.integrations.patching import Around, surrounded
 from distsgd.integrations.pytorch import finding
 from distsgd.integrations.pytorch.assembling import Found, assemble
@@ -74,6 +74,18 @@ class Training:
     def let_go(self) -> None:
         self.loop.files.stop_guarding()
         self._patches.close()
+
+    def go_on_alone(self, why: str) -> bool:
+        """Leave the rest to the script, if that is between two epochs. Return whether it has."""
+        launcher = joined()
+        is_between = self.participant.phase is Phase.BETWEEN_STEPS and self.loop.place is not Place.IN_BATCH
+        if not (launcher and launcher.may_train_alone and is_between and self.participant.processes.count == 1):
+            return False
+        self.participant.hide_average()
+        ending.abandon(self.loop)
+        self.let_go()
+        launcher.report(Outcome.ALONE, why=why)
+        return True
 
     def batches(self, loader: DataLoader[Any], loop: Loop | None, begun: Begun | None) -> Iterator[Any] | None:
         """Return None if each machine should read all of this loader."""

@@ -29,6 +29,12 @@ def is_running(loop: ScriptLoop) -> bool:
     return loop in _RUNNING
 
 
+def abandon(loop: ScriptLoop) -> None:
+    loop.files.close()
+    loop.participant.close()
+    del _RUNNING[loop]
+
+
 def end_training() -> None:
     """End the running training, if any. In the handler of an error, the script only cleans up."""
     for loop in [*_RUNNING] if sys.exc_info()[0] is None else ():

@@ -8,7 +8,7 @@ from torch import nn
 
 from distsgd.integrations.elastic.sources import stop_reading
 from distsgd.integrations.script_loop import shortening
-from distsgd.integrations.script_loop.best_values import BestValues
+from distsgd.integrations.script_loop.script_values import ScriptValues
 from distsgd.integrations.split.passes import Passes
 from distsgd.participant.plan import Phase
 
@@ -16,9 +16,9 @@ from distsgd.participant.plan import Phase
 class Evaluations:
     """Those of one training. After one that has ended early, the script gets the first machine's best scores."""
 
-    def __init__(self, passes: Passes, best_values: BestValues) -> None:
+    def __init__(self, passes: Passes, values: ScriptValues) -> None:
         self.passes = passes
-        self.best_values = best_values
+        self.values = values
         self._was_short = False  # one since the last step
 
     def batches(self, loader: Any, batches: Iterable[Any], models: Collection[nn.Module]) -> Iterator[Any]:
@@ -39,14 +39,14 @@ class Evaluations:
         self._was_short = True
         stop_reading(loader)
         shortening.note(self.passes.participant)
-        self.best_values.reset()
+        self.values.reset()
         if self.passes.participant.phase is not Phase.BEHIND:  # a check follows its replay anyway
             self.passes.split.note_short_evaluation()
 
     def before_step(self) -> None:
-        self.passes.split.send_scores(self.best_values.scores)
+        self.passes.split.send_scores(self.values.scores)
 
     def begin_step(self) -> None:
         if self._was_short and (scores := self.passes.split.scores_of_first):
-            self.best_values.take_scores(scores)
+            self.values.take(scores)
         self._was_short = False

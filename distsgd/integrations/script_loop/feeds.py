@@ -7,9 +7,7 @@ from contextlib import closing
 from typing import Any, Protocol
 
 from distsgd.integrations.elastic.loader import SharedLoader
-from distsgd.integrations.script_loop.best_values import BestValues
-from distsgd.integrations.script_loop.false_lists import lengths_of_lists
-from distsgd.integrations.script_loop.kept_lists import KeptLists
+from distsgd.integrations.script_loop.script_values import ScriptValues, of_earlier_release
 from distsgd.integrations.split.passes import Passes
 from distsgd.split_batch.exactness import Inexact
 
@@ -17,22 +15,19 @@ COUNTS_TWICE = "repeats a step, whose batches its script counts twice. That may 
 
 
 class Position:
-    """The batches that each machine has taken so far, and the script's best values at that point."""
+    """The batches that each machine has taken so far, and the script's values at that point."""
 
     def __init__(self) -> None:
         self.batches = 0
-        self.best_values = BestValues()
-        self.kept_lists = KeptLists(lengths_of_lists())
+        self.values = ScriptValues()
 
     def state_dict(self) -> dict[str, Any]:
-        lists = {"lists": kept} if (kept := self.kept_lists.state_dict()) else {}
-        return {"batches": self.batches, "best_values": self.best_values.state_dict()} | lists
+        return {"batches": self.batches, "values": self.values.state_dict()}
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
         self.batches = state["batches"]
-        if "best_values" in state:  # 885c5dc4 has not stored them
-            self.best_values.load_state_dict(state["best_values"])
-        self.kept_lists.load_state_dict(state.get("lists", {}))
+        earlier = state.get("best_values", {}), state.get("lists", {})
+        self.values.load_state_dict(state.get("values") or of_earlier_release(*earlier))
 
 
 class Feed(Protocol):
@@ -135,7 +130,7 @@ class SplitBatches:
         passes.current = None
         if passes.split.must_repeat():
             position.batches = max(self._first_of_step, epoch * per_epoch)
-            position.best_values.restore()
+            position.values.undo_step()
             if passes.split.accumulates_by_hand:
                 passes.participant.say(COUNTS_TWICE)
                 passes.split.note_inexact(Inexact.REPEATED)
@@ -160,6 +155,7 @@ class SplitBatches:
     def close(self) -> None:
         """A script may `break` before it has computed the first batch of a step."""
         passes = self.passes
+        passes.end_proof_pass()
         passes.data.close()
         passes.split.leave_epoch()
         if passes.current and not passes.current.has_backward and self.position.batches == self._first_of_step + 1:

@@ -14,11 +14,10 @@ from typing import Any, NamedTuple
 
 from torch import nn
 
-from distsgd.core.joined import joined
+from distsgd.core.joined import joined, noting_refusals
 from distsgd.core.variables import COUNTERS, number_named, set_counter
-from distsgd.errors import LoopError
+from distsgd.errors import LoopError, require
 from distsgd.integrations.muting.stages import MUTING
-from distsgd.integrations.script_loop import false_lists
 from distsgd.integrations.script_loop.earlier_files import EarlierFiles, numbers_in
 from distsgd.integrations.script_loop.evaluations import Evaluations
 from distsgd.integrations.script_loop.exits import is_raising
@@ -36,6 +35,7 @@ SAVE_PERIODS = "checkpointing_steps", "save_steps"  # the usual names in a scrip
 TOTAL = f"give the number of steps as {'--set ' if joined() else ''}total_steps=N"
 REPLAYS = "first replays its script up to step %d, without training. Ignore the losses that it prints until then"
 AFTER_THE_END = ". No real step follows, so its LAST LOGGED LOSS IS WRONG too, and its best checkpoint may be outdated"
+CANNOT_CONTINUE = "keep only numbers, texts and tensors in them, and begin anew; or pass --set check=false to lose them"
 OVERRUN = (
     "distsgd: ENDS THE TRAINING at step %d, where its schedule has ended and the machines together have used all its "
     "batches. The script counts on, but trains no more. For a longer training, %s"
@@ -71,9 +71,7 @@ class ScriptLoop:
         self.place = Place.BETWEEN_EPOCHS
         self.on_batch: Callable[[bool], None] = lambda is_last: None
         self.files = EarlierFiles(self._must_stay)
-        self.evaluations = (
-            Evaluations(feed.passes, feed.position.best_values) if isinstance(feed, SplitBatches) else None
-        )
+        self.evaluations = Evaluations(feed.passes, feed.position.values) if isinstance(feed, SplitBatches) else None
         self.jumped_to: int | None = None  # the step of its last return
         self.counters: tuple[str, ...] = COUNTERS  # the names under which the script may count its steps
         self.sees_all_saves = False  # its adapter shows the average before each
@@ -88,7 +86,6 @@ class ScriptLoop:
         self._entered_at = 0  # the step of its start, its checkpoint or its last return
         self._yielded = 0  # the batches of the script's current loop
         self._may_skip = 0  # the batches that a script may pass over by itself, after it has resumed
-        self._lists: dict[str, int] | None = None  # the lengths of the script's, before a replay
         self._turn = Turn.COMPUTE  # the last
         self._save_periods = [period for name in SAVE_PERIODS if (period := number_named([name]))]
 
@@ -291,12 +288,9 @@ class ScriptLoop:
 
     def _begin_idle_batch(self, is_last: bool) -> None:
         if self.is_behind:  # after the training, early stopping may be the script's only end
-            self.position.best_values.reset()
+            self.position.values.reset()
         self.participant.note_replay()
-        is_replay = self.jumped_to is not None and not self._is_at_last_batch
-        MUTING.follow(self.participant, is_replay)
-        if not is_replay and self._lists is not None:
-            self._name_false_lists()
+        MUTING.follow(self.participant, is_replay=self.jumped_to is not None and not self._is_at_last_batch)
         self.on_batch(is_last)
 
     @property
@@ -346,17 +340,18 @@ class ScriptLoop:
         if self._head_start is None:
             self._head_start = (number_named(COUNTERS) or self.counted) - self.counted
         if before not in (Phase.BEHIND, Phase.COMPUTING):
-            self.position.best_values.note()
-            self.position.kept_lists.note()
+            self.position.values.note()
         if self.evaluations:
             self.evaluations.before_step()
         self._turn = turn = self.participant.begin_step()
-        if before is Phase.BEHIND:
-            self.position.best_values.restore()
+        has_counters = before is Phase.BEHIND and self.position.values.restore()
         if self.evaluations and turn is Turn.COMPUTE:
             self.evaluations.begin_step()
         steps = self.participant.completed_steps
-        self._follow_muting(turn, before)
+        if turn is Turn.JUMP and before is Phase.WAITING and not self.participant.is_added:
+            self._check_values()
+        if turn is not Turn.TRIAL and before not in (Phase.FINISHED, Phase.LEFT):
+            MUTING.follow(self.participant, is_replay=turn is not Turn.COMPUTE)
         if turn in (Turn.JUMP, Turn.END) and before not in (Phase.FINISHED, Phase.LEFT):
             self.jumped_to = self._entered_at = steps
             self.files.guard()
@@ -367,11 +362,10 @@ class ScriptLoop:
                 self._epoch = max(self._epoch, place // self._per_epoch) if before is Phase.WAITING else self._epoch
                 if place < self.position.batches:
                     self.participant.say(REPLAYS % steps + AFTER_THE_END * (turn is Turn.END))
-            evaluates_at = place + 1 if self._replay else self._end
-            if evaluates_at <= self.position.batches:
-                self.participant.say(self.position.best_values.notice())
         elif before is Phase.BEHIND and self._replay:
             self._replay.place = self._idle_batch = None
+            self.counted = steps
+        elif has_counters:
             self.counted = steps
         elif before is Phase.BEHIND and self.counted != steps:
             self._set_counter(steps, self._head_start)
@@ -379,22 +373,13 @@ class ScriptLoop:
             self._replay.resumed_at()  # it refuses a script that begins elsewhere than the others
         return turn
 
-    def _follow_muting(self, turn: Turn, before: Phase) -> None:
-        if turn is Turn.TRIAL or before in (Phase.FINISHED, Phase.LEFT) or not MUTING.is_possible:
-            return
-        is_replay = turn is not Turn.COMPUTE
-        MUTING.follow(self.participant, is_replay)
-        if is_replay:
-            self._lists = self._lists or false_lists.lengths_of_lists()
-        elif self._lists is not None:
-            self._name_false_lists()
-
-    def _name_false_lists(self) -> None:
-        restored = self.position.kept_lists.restore()
-        if names := [each for each in false_lists.grown_since(self._lists or {}) if each not in restored]:
-            self.position.kept_lists.distrust(names)
-            self.participant.say(false_lists.FALSE % ", ".join(names))
-        self._lists = None
+    def _check_values(self) -> None:
+        """Refuse to continue, before the script has changed a file."""
+        names = ", ".join(each.partition(":")[2] for each in self.position.values.lost)
+        is_checked = (launcher := joined()) is not None and launcher.settings.get("check", True)
+        problem = f"cannot continue, because no checkpoint can hold these variables: {names}"
+        with noting_refusals():
+            require(not (names and is_checked), "the script", ..., problem, CANNOT_CONTINUE)
 
     def _set_counter(self, steps: int, head_start: int) -> None:
         for ahead in (0, head_start):

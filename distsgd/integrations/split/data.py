@@ -25,17 +25,9 @@ class IndexedData:
     """A `DataLoader` whose sampler names the samples of each batch. Its state is the order of the running epoch."""
 
     def __init__(self, loader: Any) -> None:
-        self._inner = getattr(loader, "base_dataloader", loader)  # Accelerate's wraps one
-        self._samplers = [*parts_of(self._inner.batch_sampler)]
         self.order = SampleOrder(loader)
-        self.loader, self._due = with_own_batches(loader, self.order.seeds)
-        self.order.loader = self.loader
-        vars(self.loader)["rng_types"] = None
+        self.use(loader)
         self.repeats: int = max(getattr(each, "repeat_count", 1) for each in self._samplers)
-        self.workers: int = self._inner.num_workers
-        self._times = WorkerTimes(self.workers, self._inner.worker_init_fn) if self.workers else None
-        if self._times:
-            vars(getattr(self.loader, "base_dataloader", self.loader))["worker_init_fn"] = self._times
         self.has_groups = any(getattr(each, "mini_repeat_count", 1) > 1 for each in self._samplers)
         self._samples = length_of(self._inner.dataset) or len(loader)
         self._is_plain = True  # the planned batches are the script's own
@@ -43,6 +35,18 @@ class IndexedData:
         self._next: deque[Batch] = deque()  # the end of that, which the loader has not asked for
         self._coming: Iterator[Batch] = iter(())
         self._reading: Peekable | None = None
+
+    def use(self, loader: Any) -> None:
+        """Read this loader from now on."""
+        self._inner = getattr(loader, "base_dataloader", loader)  # Accelerate's wraps one
+        self._samplers = [*parts_of(self._inner.batch_sampler)]
+        self.loader, self._due = with_own_batches(loader, self.order.seeds)
+        self.order.use(loader, self.loader)
+        vars(self.loader)["rng_types"] = None
+        self.workers: int = self._inner.num_workers
+        self._times = WorkerTimes(self.workers, self._inner.worker_init_fn) if self.workers else None
+        if self._times:
+            vars(getattr(self.loader, "base_dataloader", self.loader))["worker_init_fn"] = self._times
 
     @property
     def batch_size(self) -> int:

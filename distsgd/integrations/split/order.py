@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import torch
 from torch import Tensor
 
-from distsgd.errors import ConfigError, require
+from distsgd.errors import UnshareableError, require_shareable
 from distsgd.integrations.elastic.sources import parts_of
 from distsgd.own_loop.script import random_states
 from distsgd.participant.participant import Participant
@@ -47,18 +47,22 @@ class SampleOrder:
     """The batches of the running epoch, as the first machine's sampler gives them. Of a long one it holds a window."""
 
     def __init__(self, loader: Any) -> None:
-        self.loader = loader
-        self._inner = getattr(loader, "base_dataloader", loader)  # Accelerate's wraps one
+        self.use(loader, loader)
         self.seeds = torch.Generator(_seed_device(self._inner))  # of its workers
         self.sets_epochs = True  # a plain script does that by itself
         self.begun: Begun | None = None
         self.window: int | None = None  # its batches, if the script may start an endless sampler anew after so many
         self.epoch = -1
         self.start = 0  # the place of the window
-        self._samplers = [*parts_of(self._inner.batch_sampler)]
         self._numbers = torch.zeros(0, dtype=torch.int64, device=CPU)  # the borders of the batches, then their samples
         self._origin: dict[str, Any] = {}  # the random states with which a long epoch has begun
         self._reader: _Reader | None = None
+
+    def use(self, loader: Any, copy: Any) -> None:
+        """Take the order from this loader. Its `copy` reads the samples."""
+        self.loader = copy
+        self._inner = getattr(loader, "base_dataloader", loader)  # Accelerate's wraps one
+        self._samplers = [*parts_of(self._inner.batch_sampler)]
 
     def state_dict(self) -> dict[str, Any]:
         state = {"epoch": self.epoch, "order": self._numbers, "generators": self._generator_states()}
@@ -114,7 +118,7 @@ class SampleOrder:
         self.epoch = epoch
         end = self._end(shape.processes)
         problem = f"has ended after {end:,} batches, although it had seemed to go on"
-        require(self.has(places, shape.processes), "the sampler", ..., problem, "give it a true __len__")
+        require_shareable(self.has(places, shape.processes), "the sampler", ..., problem, "give it a true __len__")
         if not is_long and (
             end < length or (end > length and not split.options.is_free)
         ):  # frameworks end at the length
@@ -203,7 +207,9 @@ def _whole_numbers(batch: Any) -> Batch:
     try:
         return [*map(operator.index, batch)]
     except TypeError:
-        raise ConfigError("--batch", "split", "needs a sampler that yields whole numbers", "use --batch grow") from None
+        raise UnshareableError(
+            "--batch", "split", "needs a sampler that yields whole numbers", "use --batch grow"
+        ) from None
 
 
 def _regrouped(batches: list[Batch], shape: Shape) -> list[Batch]:

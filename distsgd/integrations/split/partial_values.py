@@ -1,9 +1,10 @@
-"""Reads from a script's source which of its sums and logs cover only this machine's part of each batch.
+"""Reads from a script's source which of its sums, logs and decisions would cover only a part of each batch.
 
 It follows the batch through the statements of the training loop, and of the functions between that and `backward`.
 """
 
 import ast
+import re
 from collections.abc import Iterator, Sequence
 from enum import IntEnum
 from types import FrameType
@@ -13,8 +14,7 @@ from distsgd.core.source import blocks_around
 from distsgd.core.variables import script_frames, variables
 from distsgd.split_batch.cutting.losses import tensors_in
 
-COLLECTS = {"append", "extend", "update", "add", "add_", "add_batch"}
-LOGS = {"print", "log", "info", "write", "add_scalar", "add_scalars", "log_metric", "set_description", "set_postfix"}
+FAILS = re.compile(r"raise\b|(sys\.)?exit\([^0)]")
 COUNTS = {"range", "trange", "count"}
 
 
@@ -31,7 +31,7 @@ def partial_values(samples: int) -> tuple[list[str], list[str]]:
     flow = _Flow(samples)
     for frame in script_frames():
         blocks = blocks_around(frame.f_code.co_filename, frame.f_lineno)
-        if blocks and not flow.follow(blocks[0], frame):
+        if blocks and not flow.follow(blocks, frame):
             break
     own, of_loss = ([name for name, cover in flow.named.items() if cover is each] for each in (Cover.OWN, Cover.LOSS))
     return own, of_loss
@@ -49,8 +49,9 @@ class _Flow:
         self._returned: Cover | None = None  # by the function that the running line calls
         self._line = 0
 
-    def follow(self, block: ast.AST, frame: FrameType) -> bool:
+    def follow(self, blocks: Sequence[ast.AST], frame: FrameType) -> bool:
         """Return whether the training loop lies further out."""
+        block = blocks[0]
         is_function = isinstance(block, ast.FunctionDef)
         self._line = frame.f_lineno
         self._loss = None
@@ -66,6 +67,9 @@ class _Flow:
             self._take(statement, is_conditional)
             if isinstance(statement, ast.Return) and statement.value:
                 returned = max(returned, self._cover(statement.value))
+        for statement, _ in _in_order(getattr(blocks[1], "body", []) if blocks[1:] else []):
+            if statement.lineno > getattr(block, "end_lineno", 0):  # it may read the epoch's last batch
+                self._take(statement, is_conditional=False)
         self._returned = returned
         return is_function
 
@@ -83,8 +87,14 @@ class _Flow:
         if isinstance(statement, ast.For):
             self._covers |= dict.fromkeys(_names_in(statement.target), self._cover(statement.iter))
             return
+        if isinstance(statement, ast.If):
+            if any(isinstance(each, ast.Continue | ast.Break | ast.Return) for each in ast.walk(statement)):
+                self._name(f"if {ast.unparse(statement.test)}", self._cover(statement.test))
+            return
         for call in (each for each in ast.walk(statement) if isinstance(each, ast.Call)):
-            self._take_call(call)
+            self._take_call(
+                call, is_statement=getattr(statement, "value", None) is call and type(statement) is ast.Expr
+            )
         if not isinstance(statement, ast.Assign | ast.AugAssign | ast.AnnAssign) or statement.value is None:
             return
         cover = self._cover(statement.value)
@@ -106,7 +116,8 @@ class _Flow:
             each.shape[:1] == (self.samples,) for each in tensors_in(self._values.get(name))
         )
 
-    def _take_call(self, call: ast.Call) -> None:
+    def _take_call(self, call: ast.Call, is_statement: bool) -> None:
+        """A call whose result is dropped has kept or logged its arguments."""
         called = _called(call)
         owner = call.func.value if isinstance(call.func, ast.Attribute) else None
         arguments = [*call.args, *(each.value for each in call.keywords)]
@@ -114,14 +125,9 @@ class _Flow:
             self._note_loss(call.args[0] if call.args else owner)
         elif called.endswith("step") and self._loss and self._covers.get(self._loss):
             self._covers[self._loss] = Cover.LOSS
-        elif called in COLLECTS and owner is not None:
-            while isinstance(owner, ast.Subscript):
-                owner = owner.value
-            if not self._covers.get(ast.unparse(owner)):
-                self._name(ast.unparse(owner), max(map(self._cover, arguments), default=Cover.ALL))
         elif owner is None and callable(getattr(type(self._values.get(called)), "update", None)):  # as in torchmetrics
             self._name(called, max(map(self._cover, arguments), default=Cover.ALL))
-        elif called in LOGS:
+        elif is_statement and not (owner and self._cover(owner)) and not called.endswith("_"):
             for name, cover in (pair for each in arguments for pair in self._mentioned(each)):
                 self._name(name, cover)
 
@@ -132,7 +138,6 @@ class _Flow:
         if isinstance(loss, ast.Name | ast.Attribute):
             self._loss = ast.unparse(loss)
             self._covers[self._loss] = Cover.OWN
-            self._name(self._loss, Cover.LOSS)
 
     def _assign(self, target: ast.expr, cover: Cover) -> None:
         self._covers = dict.fromkeys(_names_in(target), cover) | self._covers
@@ -155,10 +160,15 @@ class _Flow:
 
 
 def _in_order(body: Sequence[ast.AST], is_conditional: bool = False) -> Iterator[tuple[ast.stmt, bool]]:
-    """Yield the simple statements and the heads of inner loops. Say of each whether it lies inside an `if`."""
+    """Yield the simple statements, and the heads of loops and branches. Say of each whether it lies inside an `if`.
+
+    A branch that ends the script with an error is left out.
+    """
     for node in body:
+        if isinstance(node, ast.If) and not node.orelse and FAILS.match(ast.unparse(node.body[-1])):
+            continue
         inner = [each for each in ast.iter_child_nodes(node) if isinstance(each, ast.stmt | ast.ExceptHandler)]
-        if isinstance(node, ast.stmt) and (not inner or isinstance(node, ast.For)):
+        if isinstance(node, ast.stmt) and (not inner or isinstance(node, ast.For | ast.If)):
             yield node, is_conditional
         if not isinstance(node, ast.FunctionDef | ast.ClassDef):
             yield from _in_order(inner, is_conditional or isinstance(node, ast.If))

@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Callable, Generator, Iterator
 from contextlib import nullcontext
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import torch
@@ -15,19 +16,19 @@ import torch.distributed as dist
 from torch import Tensor
 
 from distsgd.core.joined import Joined, noting_refusals
-from distsgd.errors import LoopError, require
+from distsgd.errors import LoopError, require, require_shareable
 from distsgd.integrations.elastic.sources import Indexed, length_of
 from distsgd.integrations.split.data import IndexedData, StreamedData
 from distsgd.integrations.split.partial_values import partial_values
 from distsgd.integrations.split.probing import Probing
+from distsgd.integrations.split.proving import Proof
 from distsgd.own_loop.script.fingerprints import fingerprint
 from distsgd.participant.participant import Participant
 from distsgd.split_batch.cutting import losses
 from distsgd.split_batch.cutting.activations import release
-from distsgd.split_batch.cutting.looks import Looks
-from distsgd.split_batch.cutting.loss_graph import class_weights_of, has_penalty, is_sum_divided_by
+from distsgd.split_batch.cutting.loss_graph import class_weights_of, form_of
 from distsgd.split_batch.exactness import Inexact
-from distsgd.split_batch.options import Cutting, Loss, StepOptions
+from distsgd.split_batch.options import Cutting, StepOptions
 from distsgd.split_batch.quotas import Batch
 from distsgd.split_batch.settings import Settings
 from distsgd.split_batch.shape import Shape, agreed_shape
@@ -39,6 +40,7 @@ MARKED_STEPS = 16  # in which the machines compare their first samples
 LEAST_MARKED = 4  # values of a sample. Fewer may be equal by chance
 DROPPED = "the script has dropped a batch that the other machines wait for; run backward on 0 times its loss instead"
 SKIPS = "has skipped its part of a batch. The step is still taken, so the result MAY DIFFER. This is said once"
+REGROUPS = "skips batches before accumulate(), so that later ones take their place", "filter the dataset instead"
 GATHERS = (
     "cannot weight the losses of a script that takes several batches before it computes them",
     "take each batch just before its backward pass, or use --batch grow",
@@ -55,6 +57,7 @@ class Pass:
     is_trial: bool = False
     is_stand_in: bool = False  # for one that the script has dropped
     has_backward: bool = False
+    loss: Tensor | None = None  # the script's own, until its backward pass
 
 
 class Passes:
@@ -71,13 +74,11 @@ class Passes:
         self.own = Shape(length, self.data.batch_size, accumulation, processes)
         self.shape = agreed_shape(self.own, launcher)
         self.length = self.shape.length_with(accumulation)
-        self.looks = Looks()
-        self.options = StepOptions(
-            shape=self.shape, own=self.own, is_free=True, find_cutting=lambda: self.looks.cutting
-        )
+        self.options = StepOptions(shape=self.shape, own=self.own, is_free=True)
         self.scale = accumulation / self.shape.accumulation  # the framework divides each loss by its own accumulation
         self.current: Pass | None = None
         self.probing: Probing | None = None  # until the first pass of a checking step has had its backward pass
+        self.proof: Proof | None = None  # whose passes this step has
         self.work = Work([], [], [], 0.0)
         self.left = 0
         self.accumulated = 0  # the batches of this step on each process of the first machine
@@ -89,7 +90,7 @@ class Passes:
         self._has_skipped = False
         self._has_read_script = False
         self._marked_steps = 0
-        self._divides_by_setting: bool | None = None  # only a part of a batch shows that
+        self._folder = Path(launcher.folder)
         self._place = 0, 0, 0
         self._forecast: Callable[[], Iterator[Batch]] = lambda: iter(())
         self._read: deque[Any] = deque()
@@ -134,22 +135,42 @@ class Passes:
             return itertools.takewhile(_is_known, (self.data.batches(each, shape.processes) for each in places))
 
         self._place = epoch, place, length or 0
+        self.end_proof_pass()
         needed = range(first, min(first + count + self.options.reads_ahead, end))
         self.data.enter(epoch, needed, self.split, self.participant)
         self.work = work = self.split.share(next(steps_from(first)), was_read=self.options.reads_ahead and place > 0)
         self._forecast = lambda: self.split.forecast(steps_from(first + count))
         self.probing = Probing(self.split, self.data, work.probe) if work.probe else None
-        has_restarted = self.data.expect(work.batches, self._forecast, self.split.is_plain)
-        self.split.note_loader(self.data.workers, self.data.sample_s, has_restarted)
+        self._read.clear()
+        if not self._open_proof():
+            has_restarted = self.data.expect(work.batches, self._forecast, self.split.is_plain)
+            self.split.note_loader(self.data.workers, self.data.sample_s, has_restarted)
         self.accumulated = min(count, end - first)
-        self.left = len(work.batches)
+        self.left = len(self.work.batches)
         self.current = None
         self._has_gap = False
-        self._read.clear()
         self._weights = []
         self._labels = []
         if self.split.needs_tokens:  # a script may take them out of its batch
             self._labels = [losses.labels_of(each, self._cutting) for each in self.read_ahead(self.left)]
+
+    def _open_proof(self) -> bool:
+        """Return whether its passes take the place of those that would only follow this step."""
+        dealer = self.split.dealer
+        proof, self.proof = self.proof, None
+        if not dealer.is_proving or self.work.fraction:
+            return False
+        if proof is None or proof.asked_at != dealer.agreed.proofs.asked_at:
+            proof = Proof(self.split, self.data.examples, self.examples, self._folder)
+        if passes := proof.coming():
+            self.proof = proof
+            self.work = self.work._replace(parts=[[] for _ in passes], batches=[rows for rows, _ in passes])
+            self._read.extend(batch for _, batch in passes)
+        return bool(passes)
+
+    def end_proof_pass(self) -> None:
+        if self.proof:
+            self.proof.end_pass()
 
     @property
     def _cutting(self) -> Cutting:
@@ -173,12 +194,15 @@ class Passes:
         self.read_ahead(1)
         self.left -= 1
         self._look_for_gap()
+        self.end_proof_pass()
         self.current = Pass(self._read.popleft(), len(self.work.batches[number]), number)
         self._latest.append(self.current)
         if number:
             self.probing = None
         elif self.probing:
             self.probing.begin()
+        if self.proof:
+            self.proof.begin_pass()
         if not (number or self.split.is_alone or self.is_idle) and self._marked_steps < MARKED_STEPS:
             self._marked_steps += 1
             self.split.note_first_samples(_mark_of(self.current))
@@ -186,6 +210,7 @@ class Passes:
 
     def stand_ins(self) -> Iterator[Any]:
         """Yield batches that train nothing, if the script has dropped its last one. The others wait for its step."""
+        self.end_proof_pass()
         if self.split.is_alone:
             self._look_for_gap()
         if self._has_gap and not self._gathers:
@@ -207,6 +232,9 @@ class Passes:
         """On one machine, a skipped pass only matters if the script alone would group the later batches differently."""
         if self.current is not None and not self.current.has_backward:
             self._has_gap |= not self.split.is_alone or self.is_uncounted()
+            with noting_refusals():
+                require_shareable(not (self.split.dealer.insists and self.is_uncounted()), "the script", ..., *REGROUPS)
+            self.split.keep_alone("the script leaves out the backward pass of some batches")
 
     def _note_skipping(self) -> None:
         """Alone, the script would have skipped the whole batch, and its step."""
@@ -224,6 +252,7 @@ class Passes:
             self.data.order.epoch = -1
 
     def abandon(self) -> None:
+        self.end_proof_pass()
         self.current = self.probing = None
         self.left = 0
         self._latest.clear()
@@ -257,33 +286,9 @@ class Passes:
         return current is not None and not current.is_trial and (current.is_stand_in or not self.work.fraction)
 
     def look_at(self, loss: Tensor) -> None:
-        """Learn from the script's own loss how its batches can be cut."""
-        if (current := self.current) is None or not loss.grad_fn:
-            return
-        if self.probing:
-            self.probing.loss = loss
-        size = self.shape.batch_size
-        self.looks.look_at(loss, current.batch, current.samples, self._may_differentiate)
-        if self._cutting.loss == Loss.MEAN and current.samples != size and self._divides_by_setting is None:
-            self._divides_by_setting = is_sum_divided_by(loss, size)
-            self._weights = []
-            if self._divides_by_setting and has_penalty(loss) and self._is_cut:
-                self.split.note_inexact(Inexact.OTHER_LOSS)
-
-    @property
-    def _may_differentiate(self) -> bool:
-        return not self.participant.processes.are_sharded
-
-    @property
-    def _is_cut(self) -> bool:
-        return self.split.cuts and 0 < self.work.fraction < 1
-
-    def _check_loss(self, loss: Tensor, current: Pass) -> None:
-        """Under DataParallel, the loss has another form than when it was examined."""
-        is_checked = self._is_cut and not (self.options.needs_multiples or self._settings.cut) and loss.grad_fn
-        given = self._cutting, loss, current.batch, current.samples, self._may_differentiate
-        if is_checked and not self.looks.still_fits(*given):
-            self.split.note_inexact(Inexact.OTHER_LOSS)
+        """Note the script's own loss, before a framework divides or scales it."""
+        if self.current and loss.grad_fn:
+            self.current.loss = loss
 
     def find_partial_values(self) -> None:
         """Call this inside the `backward` of a script that has its own loop."""
@@ -300,22 +305,28 @@ class Passes:
             return
         if self.current.has_backward and not (self._latest[0].has_backward or self._gathers):
             self._refuse_other_machines()
-        self.options.may_add_passes &= not self.current.has_backward
+        is_first = not self.current.has_backward
+        self.options.may_add_passes &= is_first
         self.current.has_backward = True
-        self._check_loss(loss, self.current)
+        own = next(each for each in (unscaled, self.current.loss, loss) if each is not None)
+        self.current.loss = None
+        if loss.grad_fn and not self.participant.is_added and self.participant.present > 1 and is_first:
+            self.split.note_form(form_of(own))
         if self._cutting.has_class_weights and loss.grad_fn:
             self._class_weights = class_weights_of(loss)
         weight = self._weight_of(self.current.number)
         probing = self.probing
         self.probing = None
         with self.participant.accumulating() if self.left else nullcontext():
-            if probing and loss.grad_fn and not self.current.is_stand_in:
-                probing.loss = probing.loss if unscaled is None else unscaled
-                probing.backward(lambda factor: backward(loss * factor), loss, None if self.is_idle else weight)
+            is_measured = loss.grad_fn and not self.current.is_stand_in
+            if self.proof and is_measured:
+                self.proof.backward(lambda factor: backward(loss * factor), own)
+            elif probing and is_measured:
+                probing.backward(lambda factor: backward(loss * factor), own, None if self.is_idle else weight)
             elif self.is_idle and self.options.needs_graph:
                 backward(loss * 0)
             elif self.is_idle:
-                release(loss, self._may_differentiate)
+                release(loss, may_differentiate=not self.split.is_sharded)
                 backward(torch.zeros((), device=loss.device, requires_grad=True))
                 self.split.pass_without_samples()
             else:
@@ -334,7 +345,7 @@ class Passes:
         if not self._weights:
             pairs = zip(self._labels, self.work.batches, strict=False)
             tokens = [losses.counted(labels, self._cutting, len(own), self._class_weights) for labels, own in pairs]
-            self._weights = self.split.weights(self.work, tokens, bool(self._divides_by_setting))
+            self._weights = self.split.weights(self.work, tokens)
         return self.scale * self._weights[number]
 
     def is_complete(self) -> bool:

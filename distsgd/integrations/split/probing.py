@@ -9,17 +9,19 @@ from typing import Any
 import numpy as np
 import torch
 from torch import Tensor
+from torch.nn.parameter import is_lazy
 
 from distsgd.integrations.split.data import IndexedData, StreamedData
 from distsgd.own_loop.script import random_states
 from distsgd.own_loop.script.fingerprints import fingerprint
-from distsgd.split_batch.checks.probes import Probe, projecting
-from distsgd.split_batch.cutting.loss_graph import is_narrow
+from distsgd.own_loop.script.flat_model import local
+from distsgd.split_batch.checks.probes import Probe, is_coarse, projections_of, sampling
 from distsgd.split_batch.cutting.losses import tensors_in
 from distsgd.split_batch.quotas import Batch
 from distsgd.split_batch.split import Split
 
 GENERATORS = torch.Generator, random.Random, np.random.Generator, np.random.RandomState
+CHANGES_BUFFER = "each pass changes the model's buffer %s, which would get only one machine's samples"
 
 
 class Probing:
@@ -28,12 +30,12 @@ class Probing:
     def __init__(self, split: Split, data: IndexedData | StreamedData, samples: Batch) -> None:
         self.split = split
         self.data = data
-        self.loss: Tensor | None = None  # the script's own, before a framework has divided or scaled it
         self._device = split.parameters[0].device
         self._is_noisy = split.is_in_doubt and self._marks_of(samples) != self._marks_of(samples)
         self._generators = _own_generators() if split.is_in_doubt else []
         self._global_states: object = None
         self._own_states: object = None
+        self._buffers = self._marks_of_buffers()
         self._prepare_reading()
 
     def _prepare_reading(self) -> None:
@@ -53,14 +55,20 @@ class Probing:
         self._own_states = [*map(_state_of, self._generators)]
 
     def backward(self, backward: Callable[[float], object], loss: Tensor, weight: float | None) -> None:
-        """`backward` gets the factor for the loss. Without a `weight`, this pass trains nothing."""
-        own = loss if self.loss is None else self.loss
-        parameters = self.split.parameters
-        is_coarse = self._device.type != "cpu" or any(each.itemsize < 4 for each in parameters) or is_narrow(own)
-        with projecting(own, parameters, discards=weight is None) as gradient:
-            backward(float(not self.split.is_sharded) if weight is None else weight)
+        """`backward` gets the factor for the script's `loss`. Without a `weight`, this pass trains nothing."""
+        split = self.split
+        is_rounded = is_coarse(loss, split.parameters)
+        with sampling(loss, split.parameters, discards=weight is None) as gradients:
+            backward(float(not split.is_sharded) if weight is None else weight)
         is_noisy = self._is_noisy or self._own_states != [*map(_state_of, self._generators)]
-        self.split.note_probe(Probe(float(own.detach()), is_coarse, is_noisy, self._setup(), gradient))
+        split.note_probe(Probe(float(loss.detach()), is_rounded, is_noisy, self._setup(), projections_of(gradients)))
+        for (name, shape), mark in self._marks_of_buffers().items():
+            if self._buffers.get((name, shape), mark) != mark:  # a cache that has only been made has another shape
+                split.keep_alone(CHANGES_BUFFER % name)
+
+    def _marks_of_buffers(self) -> dict[tuple[str, torch.Size], int]:
+        buffers = self.split.dealer.batch_norms.other_buffers()
+        return {(name, each.shape): fingerprint(local(each)) for name, each in buffers if not is_lazy(each)}
 
     def _setup(self) -> int:
         """Two kinds of GPU may turn one seed into other dropout masks."""

@@ -9,7 +9,7 @@ import transformers
 from transformers import TrainingArguments
 
 from distsgd.core.joined import joined
-from distsgd.errors import ConfigError, require
+from distsgd.errors import ConfigError, require_shareable
 from distsgd.integrations.elastic.loader import DATA_PARALLEL
 from distsgd.integrations.supported import SUPPORTED, unsupported
 from distsgd.own_loop.ranks.watch import log
@@ -29,7 +29,9 @@ def check_arguments(trainer: Any, splits: bool = False) -> None:
     if splits:
         _check_unsloth()
     problem = "would change the batch size on one machine only"
-    require(not trainer.args.auto_find_batch_size, "auto_find_batch_size", True, problem, "set the batch size")
+    require_shareable(
+        not trainer.args.auto_find_batch_size, "auto_find_batch_size", True, problem, "set the batch size"
+    )
     if trainer.args.load_best_model_at_end and not hasattr(trainer.state, "best_global_step"):
         raise unsupported("transformers", "does not record the best step, which load_best_model_at_end needs here")
 

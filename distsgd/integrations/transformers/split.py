@@ -13,8 +13,6 @@ from torch import Tensor
 
 from distsgd.integrations.patching import patched
 from distsgd.integrations.split.passes import Passes
-from distsgd.integrations.transformers.cutting import CuttingCheck
-from distsgd.split_batch.options import Cutting
 
 
 class SplitTrainer:
@@ -26,10 +24,9 @@ class SplitTrainer:
         self._count = count
         self._compute = compute
         self._items: Any = None  # by which each loss is divided
-        passes.options.find_cutting = self._try_cutting
         passes.options.grain *= max(1, trainer.args.n_gpu)  # Trainer assumes that DataParallel fills all its GPUs
         passes.options.needs_multiples = trainer.args.n_gpu > 1
-        passes.options.partial += ["the metrics that TRL adds to the log"] * ("_metrics" in vars(trainer))
+        passes.options.logged += ["the metrics that TRL adds to the log"] * ("_metrics" in vars(trainer))
         if getattr(trainer.args, "include_num_input_tokens_seen", False) not in (False, "no"):
             passes.options.partial.append("num_input_tokens_seen")
         passes.scale = 1.0
@@ -84,7 +81,7 @@ class SplitTrainer:
             passes.backward(lambda weighted: plain(weighted, **options), loss)
 
         batch = passes.take()
-        if passes.is_idle and not passes.probing:
+        if passes.is_idle and not (passes.probing or passes.proof):
             backward(torch.zeros((), device=trainer.args.device))
             return
         trainer.current_gradient_accumulation_steps = passes.accumulated
@@ -93,7 +90,7 @@ class SplitTrainer:
             if own.get("_step") != number:  # GRPO counts its passes, to know when to generate
                 own.update(_step=number, _buffered_inputs=None)
         with patched(trainer.accelerator, {"backward": backward}):
-            self._compute(model, batch, self._items)
+            self._compute(model, batch, self._items_in(passes.proof.batches[:1]) if passes.proof else self._items)
 
     def _items_in(self, batches: list[Any]) -> Any:
         return self._count(iter(batches), len(batches), self.trainer.args.device)[1]
@@ -120,7 +117,3 @@ class SplitTrainer:
         """TRL's trainers log a mean of all losses that they compute."""
         own = vars(self.trainer)
         return {name: copy.deepcopy(own[name]) for name in ("_metrics", "_total_train_tokens") if name in own}
-
-    def _try_cutting(self) -> Cutting:
-        with patched(self.trainer, self._spare_metrics()):
-            return CuttingCheck(self.trainer, self.passes, self._items_in).find()

@@ -15,6 +15,7 @@ from distsgd.core.optimizer_state import rates_of, using_rates
 from distsgd.core.real.driver import Request
 from distsgd.core.real.worker import RealWorker
 from distsgd.core.torch_shortcuts import count_as_stepped, shares_memory
+from distsgd.errors import require
 from distsgd.own_loop.ahead.clipping import Clip, Clipping
 from distsgd.own_loop.ahead.habits import Habits
 from distsgd.own_loop.ahead.header import Header, as_bits, late_step
@@ -28,6 +29,13 @@ class Notes(Protocol):
 
     def write(self, gradient: Readable) -> list[float]: ...
     def read(self, step: int, rows: dict[int, list[float]]) -> None: ...
+
+
+def has_plain_state(inner: Inner) -> bool:
+    """A copy of bitsandbytes' paged state is in the host's memory, and torchao's state has no copy."""
+    return not any(
+        getattr(each, "is_paged", False) or "torchao" in str(type(each).__mro__) for each in inner.optimizers
+    )
 
 
 class LateSteps:
@@ -57,6 +65,8 @@ class LateSteps:
         if algorithm is None:
             self.clipping.end()
         else:
+            problem = "cannot copy the state of a paged or quantized optimizer for its provisional steps"
+            require(has_plain_state(self.inner), "method", "step_ahead", problem, "use allreduce, or another optimizer")
             self.clipping.begin()
 
     @property

@@ -15,6 +15,7 @@ from torch import nn
 from distsgd.core import choosing
 from distsgd.core.choosing import Choice, Facts
 from distsgd.errors import ConfigError, require
+from distsgd.own_loop.ahead.late_steps import has_plain_state
 from distsgd.own_loop.auto import facts as measuring
 from distsgd.own_loop.auto import report
 from distsgd.own_loop.auto.agreement import Agreement, measured_rounds
@@ -312,6 +313,7 @@ class Chooser:
             "your loop uses DDP's join()": (wrappers.join is not None, OWN_STEPS),
             "DDP also averages another optimizer's parameters": (bool(wrappers.strays()), OWN_STEPS | OWN_MEAN),
             "step_ahead is less stable under SGD with momentum": (has_momentum, {"ahead"}),
+            "step_ahead cannot copy your optimizer's state": (not has_plain_state(self.stepper.inner), {"ahead"}),
             "the workers' GradScalers may already differ": (were_scaled_apart, {"plain"}),
         }
         votes = measuring.of_all(self.worker, [holds for holds, _ in possible.values()]).any(0).tolist()

@@ -1,6 +1,5 @@
 """What a training is: its settings, data, script and versions. A machine compares them with its last start's."""
 
-import contextlib
 import re
 import shlex
 import sys
@@ -13,6 +12,7 @@ from torch.optim.lr_scheduler import LRScheduler
 from torch.utils.data import TensorDataset
 
 from distsgd.core.files import Row
+from distsgd.core.own_code import CODE, checksum_of, own_code
 from distsgd.errors import ConfigError
 from distsgd.own_loop.diagnosis.checks import differences
 
@@ -22,6 +22,7 @@ OF_SCHEDULER = " of the scheduler "  # and these
 COUNTERS = {"last_epoch", "T_cur", "T_i", "best", "num_bad_epochs", "cooldown_counter"}  # of torch's schedulers
 SECRET = re.compile(r"token$|secret|password|key$", re.IGNORECASE)
 ARGUMENTS = "command line"
+SCRIPT = "script's checksum"
 SAMPLES = 64
 
 
@@ -29,11 +30,8 @@ def program() -> dict[str, str]:
     """Return the script's checksum and the versions of the frameworks. A build such as +cu128 does not count."""
     versions = {name: getattr(sys.modules.get(name), "__version__", None) for name in PACKAGES}
     found = {f"{name} version": str(version).partition("+")[0] for name, version in versions.items() if version}
-    with contextlib.suppress(OSError):
-        lines = Path(script()).read_bytes().removeprefix(b"\xef\xbb\xbf").splitlines()
-        text = b"\n".join(line.rstrip() for line in lines if line.strip() and not line.startswith(b"#!"))
-        found["script's checksum"] = f"{zlib.crc32(text):08x}"
-    return found
+    checksum = checksum_of(Path(script()))
+    return found | ({SCRIPT: checksum} if checksum else {})
 
 
 def script() -> str:
@@ -46,7 +44,7 @@ def described(settings: Mapping[str, object], shared: Sequence[object]) -> dict[
         for key, value in vars(each).items():
             if isinstance(value, int | float | str | dict) and not key.startswith("_") and key not in COUNTERS:
                 found[f"{key}{OF_SCHEDULER}{type(each).__name__}"] = str(value)
-    return found | {ARGUMENTS: _arguments()} | program()
+    return found | {ARGUMENTS: _arguments()} | program() | own_code(script())
 
 
 def _arguments() -> str:
@@ -66,18 +64,28 @@ def sample_of(data: object) -> str:
     return f", with the checksum {zlib.crc32(repr(values).encode()):08x}" if values else ""
 
 
-def changes(before: Row, now: Row, has_finished: bool, place: str) -> list[str]:
-    """Return a sentence for each change since the last save. Refuse one that would be ignored."""
+def changes(before: Row, now: Row, has_finished: bool, place: str, is_strict: bool) -> list[str]:
+    """Return a sentence for each change since the last save.
+
+    Refuse one that would be ignored, and if it `is_strict` also other code or data.
+    """
     sentences = []
     for key in (key for key in now if before.get(key, now[key]) != now[key]):
         old, new = (before[key], now[key]) if key == ARGUMENTS else differences(before[key], now[key])
-        if has_finished and key not in program():
+        is_code = key == SCRIPT or key.startswith(CODE)
+        if has_finished and not (is_code or key in program()):
             problem = f"{place} has finished with {old}, so {new} would get its model without training"
             raise ConfigError(key, ..., problem, "join under another name, with one distsgd join for each training")
         if OF_OPTIMIZER.fullmatch(key):
             problem = f"the checkpoint of {place} has {old}, which would override the script's {new}"
             remedy = "set it back to continue. Or join under another name, maybe from the weights of `distsgd fetch`"
             raise ConfigError(key, ..., problem, remedy)
+        if is_strict and (is_code or key in ("data", "epoch")):
+            problem = f"has changed since the checkpoint of {place}, whose weights come from the old one"
+            remedy = "begin a new run under another name. To continue with the change, pass --set check=false"
+            raise ConfigError(f"the {key}", ..., problem, remedy)
+        if key.startswith(CODE) and key.endswith(Path(script()).name):
+            continue
         effect = f"KEEPS {old} from its checkpoint" if OF_SCHEDULER in key else "goes on with that change"
         if key in ("data", "epoch"):
             effect = "goes on at the same count of batches, so it MAY SKIP OR REPEAT SAMPLES"

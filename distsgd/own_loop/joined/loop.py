@@ -103,8 +103,9 @@ class JoinedLoop:
         if (before := read_json(self._described_in)) is None:
             say("has no record of its earlier settings, and ignores any change to the optimizer's, such as lr")
             return
+        is_strict = self.joined.rank == 0 and self.joined.settings.get("check", True)
         with noting_refusals():
-            sentences = description.changes(before, self._described, has_finished, self.joined.place)
+            sentences = description.changes(before, self._described, has_finished, self.joined.place, is_strict)
         for sentence in sentences:
             say(sentence + ". For a new training, join under another name" * (sentence is sentences[-1]))
 

@@ -10,6 +10,7 @@ import torch
 from torch import Tensor
 
 from distsgd.own_loop.script.flat_model import is_sharded, local
+from distsgd.split_batch.cutting.loss_graph import is_narrow
 
 PROJECTIONS = 64
 MOST_VALUES = 1024  # of each tensor's gradient
@@ -36,37 +37,49 @@ class Probe(NamedTuple):
 
 
 @contextmanager
-def projecting(loss: Tensor, parameters: Sequence[Tensor], discards: bool) -> Iterator[list[float]]:
-    """Enclose a backward pass. The list then holds projections of the gradient of this loss, without any factor on it.
+def sampling(loss: Tensor, parameters: Sequence[Tensor], discards: bool) -> Iterator[list[Tensor]]:
+    """Enclose a backward pass. The list then holds some values of each gradient of this loss, without any factor on it.
 
     If it `discards` the gradient, the parameters get zeros. Those that FSDP2 has sharded show nothing.
     """
-    found: list[float] = []
+    trained = [each for each in parameters if each.requires_grad and not is_sharded(each)]
+    sums = [torch.zeros_like(_some(each)) for each in trained]
     factors: list[Tensor] = []
-    parts: list[Tensor] = []
 
-    def project(number: int, gradient: Tensor | None) -> Tensor | None:
+    def add(total: Tensor, gradient: Tensor | None) -> Tensor | None:
         if gradient is None:
             return None
-        values = gradient.detach().to_dense().flatten()[:: gradient.numel() // MOST_VALUES + 1].real.float()
-        with torch.autocast(values.device.type, enabled=False):
-            parts.append((values @ _signs(values.device)[: len(values)]).roll(number))
+        total += _some(gradient)
         return gradient * 0 if discards and gradient.is_sparse else torch.zeros_like(gradient) if discards else None
 
+    found: list[Tensor] = []
     with ExitStack() as stack:
         stack.callback(loss.register_hook(factors.append).remove)
-        for number, each in enumerate(parameters):
-            if each.requires_grad and not is_sharded(each):
-                stack.callback(each.register_hook(partial(project, number)).remove)
+        for each, total in zip(trained, sums, strict=True):
+            stack.callback(each.register_hook(partial(add, total)).remove)
         yield found
-    total = sum(parts, torch.zeros(PROJECTIONS, device=loss.device)).cpu()
-    found += (total / float(sum(factors)) if parts else total).tolist()
+    found += [each.cpu() / float(sum(factors) or 1) for each in sums]
+
+
+def _some(tensor: Tensor) -> Tensor:
+    return tensor.detach().to_dense().flatten()[:: (tensor.numel() // MOST_VALUES + 1) | 1].real.float()
+
+
+def projections_of(gradients: Sequence[Tensor]) -> list[float]:
+    with torch.autocast("cpu", enabled=False):
+        parts = [(each @ _signs()[: len(each)]).roll(number) for number, each in enumerate(gradients)]
+    return sum(parts, torch.zeros(PROJECTIONS, device="cpu")).tolist()
 
 
 @cache
-def _signs(device: torch.device) -> Tensor:
+def _signs() -> Tensor:
     bits = torch.randint(2, (MOST_VALUES, PROJECTIONS), generator=torch.Generator("cpu").manual_seed(0), device="cpu")
-    return (2.0 * bits - 1).to(device, torch.float32)
+    return (2 * bits - 1).float()
+
+
+def is_coarse(loss: Tensor, parameters: Sequence[Tensor]) -> bool:
+    """Return whether a GPU or a narrow type has rounded it."""
+    return any(each.itemsize < 4 or each.device.type != "cpu" for each in parameters) or is_narrow(loss)
 
 
 def some_weights(parameters: Sequence[Tensor]) -> list[float]:

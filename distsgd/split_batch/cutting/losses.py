@@ -1,4 +1,4 @@
-"""Finds out whether a batch can be cut without changing its loss, and how its parts then count."""
+"""The ways in which the loss of a batch may follow from those of its parts."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
@@ -8,6 +8,7 @@ from torch import Tensor
 
 from distsgd.split_batch.options import Cutting, Loss
 
+IGNORED = -100  # torch's default for a label that does not count
 ROUNDING = 1e-4  # of a loss
 COARSE_ROUNDING = 0.01  # in 16 bits, or with TF32
 
@@ -38,37 +39,47 @@ def counted(labels: Tensor, cutting: Cutting, samples: int, class_weights: Tenso
     return sums if len(sums) == samples else [sum(sums), *[0] * (samples - 1)]
 
 
-def ways_to_count(batch: Any, ignored: int, has_class_weights: bool = False) -> Iterator[Cutting]:
-    for place, each in enumerate(tensors_in(batch)):
-        starts = (0, 1) if each.dim() > 1 else (0,) * (has_class_weights and each.dim() == 1)
-        if not each.is_floating_point():
-            yield from (Cutting(Loss.TOKEN_MEAN, place, ignored, skipped, has_class_weights) for skipped in starts)
-
-
-def by_labels(batch: Any, has_class_weights: bool = False) -> list[Cutting]:
-    """Return the ways in which the models of transformers count."""
-    labels = batch.get("labels") if isinstance(batch, Mapping) else None
-    return [way for way in ways_to_count(batch, -100, has_class_weights) if tensors_in(batch)[way.tensor] is labels]
+def size_and_labels(sample: Any) -> list[float]:
+    """Return a key by which unlike samples lie far apart."""
+    tensors = [each for each in tensors_in(sample) if each.layout is torch.strided]
+    labels = [each[each != IGNORED] for each in tensors if not each.is_floating_point()]
+    counts = [int(each.count_nonzero()) for each in labels]
+    return [sum(each.numel() for each in tensors), *map(len, labels), *counts, *(int(each.sum()) for each in labels)]
 
 
 def weights_by_way(
-    whole: Any, parts: Sequence[Any], sizes: Sequence[int], class_weights: Tensor | None = None
+    whole: Any, parts: Sequence[Any], sizes: Sequence[int], ignored: Sequence[int], class_weights: Tensor | None
 ) -> dict[Cutting, list[float]]:
-    """Return the weight of each part's loss, for each way in which the loss of the whole may follow from them."""
-    ways = [*by_labels(whole, True), *by_labels(whole)] if class_weights is not None else by_labels(whole)
-    counts = {way: [sum(tokens_of(each, way, 1, class_weights)) for each in parts] for way in ways}
-    counts[Cutting(Loss.MEAN)] = [*sizes]
-    weights = {way: [count / (sum(each) or 1) for count in each] for way, each in counts.items()}
+    """Return the weight of each part's loss, for each way in which the loss of the whole may follow from them.
+
+    Ways may agree on these samples. So those come first that the loss suggests, by the labels that it has `ignored`.
+    """
+    of_loss = [way for each in ignored for way in _ways_to_count(whole, each, class_weights)]
+    of_sequences = [way for way in of_loss if way.has_class_weights or tensors_in(whole)[way.tensor].dim() > 1]
+    others = [way for each in (IGNORED, 0) for way in _ways_to_count(whole, each, None)]
+    weights = {}
+    for way in (*of_sequences, Cutting(Loss.MEAN), *of_loss, *others):
+        counts = sizes if way.loss == Loss.MEAN else [sum(tokens_of(each, way, 1, class_weights)) for each in parts]
+        weights[way] = [count / (sum(counts) or 1) for count in counts]
     return weights | {Cutting(Loss.SUM): [1.0] * len(parts)}
+
+
+def _ways_to_count(batch: Any, ignored: int, class_weights: Tensor | None) -> Iterator[Cutting]:
+    for place, each in enumerate(tensors_in(batch)):
+        if each.is_floating_point() or not (each.dim() and each.numel()):
+            continue
+        if class_weights is None or (((each >= 0) & (each < len(class_weights))) | (each == ignored)).all():
+            for skipped in range(min(2, each.dim())):
+                yield Cutting(Loss.TOKEN_MEAN, place, ignored, skipped, class_weights is not None)
 
 
 def fitting(
     ways: Mapping[Cutting, list[float]], whole: float, parts: Sequence[float], is_coarse: bool
 ) -> dict[Cutting, list[float]]:
-    """Keep the ways that give the loss of the whole. The closest comes first."""
+    """Keep the ways that give the loss of the whole. Their order stays."""
     errors = {
         way: abs(whole - sum(weight * loss for weight, loss in zip(weights, parts, strict=True) if weight))
         for way, weights in ways.items()
     }
-    tolerance = (COARSE_ROUNDING if is_coarse else ROUNDING) * abs(whole)
-    return {way: ways[way] for way in sorted(ways, key=errors.__getitem__) if errors[way] <= tolerance}
+    tolerance = (COARSE_ROUNDING if is_coarse else ROUNDING) * max(map(abs, (whole, *parts)))
+    return {way: weights for way, weights in ways.items() if errors[way] <= tolerance}

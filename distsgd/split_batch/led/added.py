@@ -52,7 +52,7 @@ class AddedMachine:
             (REPORT,),
             StepStatus(
                 self._worker.step,
-                [*dealer.report()],
+                dealer.report().row,
                 weights,
                 self._checked_step,
                 self._probe.row,

@@ -44,7 +44,7 @@ class CrewMember:
 
     @property
     def report(self) -> Report | None:
-        return Report(*status.report) if (status := self.status) else None
+        return Report.of(status.report) if (status := self.status) else None
 
     @property
     def step(self) -> int:
@@ -102,12 +102,14 @@ class Crew:
         return [each for each in self.members.values() if self.may_work(each) and each.report and each.report.whole_s]
 
     def may_work(self, member: CrewMember) -> bool:
-        return self.accounts.may_work(member.rank, self.dealer.alone_s)
+        is_proving = member.rank == self.dealer.agreed.proofs.prover
+        return not is_proving and self.accounts.may_work(member.rank, self.dealer.alone_s)
 
     def begin_checks(self) -> list[int]:
         """Return the ranks that must repeat this step's first pass."""
         doubts = self.dealer.agreed.checks.doubts
         due = [each for each in self.members.values() if str(each.rank) in doubts and each.checked_step is None]
+        due = [each for each in due if each.rank != self.dealer.agreed.proofs.prover]
         for each in due:
             each.checked_step = self._worker.step
         return [each.rank for each in due]
@@ -127,7 +129,10 @@ class Crew:
         """Send away those that compute something else, cannot keep up, or cannot help."""
         alone_s = self.dealer.alone_s
         for member in [*self.members.values()]:
-            self._judge_check(member)
+            if why := self.dealer.why_alone:
+                self._dismiss(member, Dismissal.COSTLY, why)
+            else:
+                self._judge_check(member)
         for member in self.members.values():
             self._note_doubts(member)
         self._judge_weights()
@@ -165,6 +170,7 @@ class Crew:
             member.rank: Probe.of(status.probe),
         }
         if problem := self.dealer.agreed.checks.judge(probes, only=member.rank).get(member.rank):
+            self.dealer.note_wrong(member.rank)
             self._dismiss(member, Dismissal.WRONG, problem)
 
     def _judge_weights(self) -> None:

@@ -91,6 +91,7 @@ class FirstMachine:
         }
         self.dealer.learn({self._worker.rank: self.dealer.report()} | marked)
         crew.judge(self.dealer.own if self._was_timed else self.dealer.own._replace(whole_s=0.0))
+        self.dealer.plan_proof(self.machines(crew.members.values()))
 
     def _wait_for(self, members: Sequence[CrewMember]) -> None:
         step = self._worker.step

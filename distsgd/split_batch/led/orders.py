@@ -23,7 +23,6 @@ from distsgd.split_batch.led.first import FirstMachine
 from distsgd.split_batch.led.inbox import Inbox
 from distsgd.split_batch.led.messages import Closing, Order, OrderKind
 from distsgd.split_batch.led.outbox import Outbox
-from distsgd.split_batch.options import Loss
 
 T = TypeVar("T")
 
@@ -132,16 +131,11 @@ class Orders:
         return order
 
     def _give(self) -> Order:
-        dealer = self.dealer
         first = self.first
         self._pass_time()
         team = self._membership.team
         self._in_first_process(partial(first.gather, self._known))
         self._known = []
-        if dealer.agreed.cutting.loss == Loss.UNKNOWN:
-            machines = first.machines(first.crew.members.values())
-            if self._local.of_first(len(machines) > 1 and dealer.wants_to_cut(machines)):
-                dealer.take_cutting(self._local.of_first(dealer.options.find_cutting()))
 
         def decide() -> Order:
             must_meet = first.must_meet()

@@ -12,7 +12,6 @@ from distsgd.split_batch.checks.probes import NO_WEIGHTS
 from distsgd.split_batch.dealer import Dealer, Report
 from distsgd.split_batch.lockstep import choice
 from distsgd.split_batch.lockstep.notes import Notes
-from distsgd.split_batch.options import Cutting, Loss
 from distsgd.split_batch.polling import poll
 from distsgd.split_batch.quotas import Balance, Deal, Machine
 
@@ -29,13 +28,14 @@ class Lockstep:
         self.stepper = dealer.stepper
         self.blames_link = False  # for the last machine that got no work
         self.are_all_leadable = False  # at the last deal
+        self._was_testing = False  # likewise
         self._notes = dealer.stepper.worker.late.notes = Notes(dealer)
 
     @property
     def is_due(self) -> bool:
         agreed = self.dealer.agreed
         is_usual = self._notes.is_deal_due if self.stepper.method.steps_ahead else self._has_merged
-        return agreed.deal is None or agreed.is_guess or agreed.checks.is_running or is_usual
+        return agreed.deal is None or agreed.is_guess or agreed.is_testing or is_usual
 
     @property
     def _has_merged(self) -> bool:
@@ -68,7 +68,14 @@ class Lockstep:
     def _deal(self, is_repeat: bool) -> str | None:
         dealer = self.dealer
         agreed = dealer.agreed
-        reports = self._without_wrong(self._reports())
+        reports = self._reports()
+        if reports[first := min(reports)].must_be_alone and not is_repeat:
+            agreed.checks.is_running = False
+            self.blames_link = True
+            if self.stepper.worker.rank != first:
+                return dealer.why_alone or "the first machine's script must take its steps alone"
+            reports = {first: reports[first]}
+        reports = self._without_wrong(reports)
         if self.stepper.worker.rank not in reports:
             return DRIFTED
         dealer.learn(reports)
@@ -76,9 +83,6 @@ class Lockstep:
         are_new = self._note_members(reports)
         dealer.met_at = self.stepper.worker.step if are_new else dealer.met_at
         machines = self._with_speeds(reports)
-        if agreed.cutting.loss == Loss.UNKNOWN and dealer.wants_to_cut(machines):
-            rows = poll(self.stepper, dealer.options.find_cutting()).values()
-            dealer.take_cutting(max(Cutting(*map(int, row)) for row in rows))
         dealer.name_whole_batches(machines)
         if dealer.settings.quotas and not all(Deal.best(machines, dealer.step).quotas().values()):
             dealer.announcer.name_broken_quotas(dealer.step.dealt_units)
@@ -86,7 +90,9 @@ class Lockstep:
         if why := reasons.get(self.stepper.worker.rank):
             return why
         dealer.machines = machines = [each for each in machines if each.rank not in reasons]
-        must_check = self._must_check(reports)
+        dealer.plan_proof(machines)
+        agreed.checks.is_running = self._must_check(reports) and agreed.proofs.prover is None
+        self._was_testing = must_check = agreed.is_testing
         are_timed = [each.whole_s > 0 for each in reports.values()]
         if dealer.chooser and not is_repeat and (all(are_timed) if must_check else any(are_timed)):
             self._choose(dealer.chooser)  # first, because the link may need long for the check's whole gradient
@@ -99,7 +105,7 @@ class Lockstep:
         old = agreed.deal
         is_valid = old and not (are_new or reasons) and (old.step.grain or old.step.turns == step.turns)
         is_valid = is_valid and old and all(math.isfinite(each.whole_s) for each in old.machines)
-        is_too_fine = old and old.step.grain and not 0 < step.grain <= old.step.grain  # BatchNorm was frozen before
+        is_too_fine = old and old.step.grain and not 0 < dealer.safe(step).grain <= old.step.grain
         if not (old and is_valid) or is_too_fine or best.seconds() < quotas.CLEAR * old.seconds(machines):
             agreed.deal = best
             dealer.changes += 1
@@ -111,6 +117,8 @@ class Lockstep:
         agreed = dealer.agreed
         agreed.checks.is_running &= agreed.deal is not None
         leaving = dealer.checker.who_leaves(agreed.checks, reports)
+        for rank in leaving:
+            dealer.note_wrong(rank)
         return {rank: each for rank, each in reports.items() if rank not in leaving}
 
     def _must_check(self, reports: dict[int, Report]) -> bool:
@@ -124,11 +132,12 @@ class Lockstep:
         dealer = self.dealer
         stepper = self.stepper
         own = dealer.report()
+        count = len(own.row)
         assert stepper.reduction.transport is not None
         is_compared = dealer.settings.check and not stepper.reduction.transport.is_only_process
-        rows = poll(stepper, [*own, *(dealer.checker.drift.sample() if is_compared else NO_WEIGHTS)])
-        dealer.checker.drift.note({rank: row[len(own) :] for rank, row in rows.items()})
-        reports = {rank: Report(*row[: len(own)]) for rank, row in rows.items()}
+        rows = poll(stepper, [*own.row, *(dealer.checker.drift.sample() if is_compared else NO_WEIGHTS)])
+        dealer.checker.drift.note({rank: row[count:] for rank, row in rows.items()})
+        reports = {rank: Report.of(row[:count]) for rank, row in rows.items()}
         if not (stepper.method.shares_weights or math.isclose(own.lr, reports[min(reports)].lr, rel_tol=1e-5)):
             dealer.announcer.name_own_rate()
         return reports
@@ -176,7 +185,7 @@ class Lockstep:
         shares = Deal.best(machines, dealer.step).quotas()
         if reasons := {rank: why for rank, why in reasons.items() if reports[rank].is_settled or not shares[rank]}:
             return reasons
-        if agreed.checks.is_running:  # such a step is no faster than one alone
+        if self._was_testing:  # such a step is no faster than one alone
             return {}
         return self._too_costly(machines, reports[agreed.arrivals[0]].spent_s)
 
