@@ -77,6 +77,7 @@ LOAD_TORCH = {
     "network",
     "optimizer",
     "pieces",
+    "runs.shared_tensors",
     "preprocessing",
     "pretrained",
     "problem",

@@ -37,7 +37,7 @@ SUPPORTED: Mapping[str, Support] = {
         newest=(5, 27),
         needed="_inner_training_loop _save_optimizer_and_scheduler _load_optimizer_and_scheduler _load_best_model",
         needed_for_elastic="""_maybe_log_save_evaluate _save_checkpoint _load_from_checkpoint _save _get_output_dir
-            _created_lr_scheduler _prepare_inputs""",
+            _created_lr_scheduler""",
     ),
     "accelerate": Support(
         oldest=(1, 10),

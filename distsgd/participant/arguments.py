@@ -23,7 +23,7 @@ def with_flags(joined: Joined, method: str | Algorithm, settings: Mapping[str, A
     merged = {**settings, **named, **{key: each for key, each in joined.settings.items() if key not in GUESSES}}
     if name != AUTO and "total_steps" in joined.settings:  # it may only say where a script of Accelerate ends
         del merged["total_steps"]
-    if joined.batch == SPLIT:
-        merged = {key: value for key, value in merged.items() if key not in Settings._fields}
+    ours = Settings._fields if joined.batch == SPLIT else ["check"]
+    merged = {key: value for key, value in merged.items() if key not in ours}
     values = [merged.pop(key) for key in named]
     return [merged, *values]

@@ -18,6 +18,7 @@ from distsgd.own_loop.script.flat_model import local
 from distsgd.own_loop.steps import plain_arithmetic
 from distsgd.split_batch import messages, quotas
 from distsgd.split_batch.attempt import Attempt, total_of
+from distsgd.split_batch.batch_norm import BatchNorms
 from distsgd.split_batch.checks.past import Past
 from distsgd.split_batch.checks.probes import Probe
 from distsgd.split_batch.closing import Closer
@@ -133,6 +134,20 @@ class Split:
     @property
     def weights_and_buffers(self) -> list[Tensor]:
         return [*map(local, self.parameters), *self._stepper.flat.statistics()]
+
+    @property
+    def batch_norms(self) -> BatchNorms:
+        return self.dealer.batch_norms
+
+    @property
+    def insists(self) -> bool:
+        """Whether the user wants the script's own result, even if other machines cannot help then."""
+        return self.dealer.insists
+
+    @property
+    def asked_for_proof(self) -> int | None:
+        """The step at which this machine was, unless it has answered."""
+        return self.dealer.agreed.proofs.asked_at if self.dealer.is_proving else None
 
     @property
     def is_sharded(self) -> bool:
@@ -304,6 +319,10 @@ class Split:
 
     def note_inexact(self, reason: Inexact = Inexact.UNRECORDED) -> None:
         self.dealer.agreed.inexact |= int(reason)
+
+    def answer(self, cutting: Cutting) -> None:
+        """Note what the proof has shown."""
+        self.dealer.answer = self.dealer.agreed.proofs.asked_at, cutting
 
     def keep_alone(self, why: str) -> None:
         """Note that shared steps would not give the script's own result."""

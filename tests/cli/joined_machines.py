@@ -117,7 +117,12 @@ class Machines(contextlib.ExitStack):
         return machine
 
     def join(self, command, *flags, on=None, **variables):
-        """Return once the machine has its rank, so that the first one is rank 0 and runs the server."""
+        """Return once the machine has its rank, so that the first one is rank 0 and runs the server.
+
+        A run has a growing batch, unless a flag or another machine has split it.
+        """
+        if "--batch" not in flags and not any("--batch split" in each.output for each in self.all):
+            flags = *flags, "--batch", "grow"
         machine = on or self.add()
         before = machine.output.count("this is machine")
         machine.start(*DISTSGD, "join", self.place, "--restarts", "1", *flags, "--", *command, **variables)

@@ -28,7 +28,7 @@ def batches():
     for x, y in DataLoader(data, {size}, shuffle=True):
         print(json.dumps(y.tolist()), file=open("batches", "a"))
         yield x, y
-for epoch in range(3):
+for epoch in range(3 + ({size} > 40)):
     for x, y in batches():
         optimizer.zero_grad()
 {step}
@@ -43,9 +43,9 @@ def written(machines, step=STEP, layer="nn.Identity()", size=12):
     return [python_with(), str(file)]
 
 
-def pair_with_own_result(machines, words):
+def pair_with_own_result(machines, words, *flags):
     expected = alone(machines, words)
-    pair = [machines.join(words, *PAIR) for _ in range(2)]
+    pair = [machines.join(words, *PAIR, *flags) for _ in range(2)]
     assert_own_result(machines, expected, *pair)
     assert "not exact" not in machines.outputs.lower()
     return pair
@@ -78,7 +78,7 @@ def test_under_a_scaler_the_script_gets_the_whole_loss(machines):
 
 def test_a_sum_that_stays_partial_is_named_at_the_start_and_in_the_summary(machines):
     step = f"{STEP}\nhits += len(y)"
-    first, _ = pair_with_own_result(machines, written(machines, step))
+    first, _ = pair_with_own_result(machines, written(machines, step), "--set", "cut=true")
     assert "cover only THIS MACHINE'S SAMPLES: hits\n" in first.output
     assert "covered only this machine's samples: hits\n" in first.output
 
@@ -102,14 +102,14 @@ def test_small_batches_stay_whole_for_batch_norm(machines):
     first, second = (machines.join(words, *PAIR) for _ in range(2))
     assert_own_result(machines, expected, first)
     assert {*map(len, first.batches + second.batches)} == {4}
-    assert "BatchNorm would see fewer than 8 samples" in first.output
+    assert "BatchNorm would see fewer than 16 samples" in first.output
 
 
 def test_larger_batches_are_cut_for_batch_norm_and_the_summary_says_so(machines):
-    words = written(machines, layer="nn.BatchNorm1d(8)", size=24)
+    words = written(machines, layer="nn.BatchNorm1d(8)", size=48)
     first, second = (machines.join(words, *PAIR) for _ in range(2))
     machines.one_result(first, second)
-    assert [len(each.batches[-1]) for each in (first, second)] == [16, 8]
+    assert [len(each.batches[-1]) for each in (first, second)] == [32, 16]
     assert "alone, because BatchNorm has normalized each machine's part of a batch by itself" in first.output
 
 
@@ -143,7 +143,7 @@ def test_a_step_that_makes_up_samples_shows_their_mean_loss(machines):
     file = machines.folder / "train.py"
     ahead = "for (x, y), _ in itertools.pairwise(batches()):"
     file.write_text(file.read_text().replace("for x, y in batches():", ahead))
-    flags = *EXACT, "--machines", "3", "--set", "quotas=[1,1,1]"
+    flags = *EXACT, "--machines", "3", "--set", "quotas=[1,1,1]", "--set", "cut=true"
     first, second = (machines.join(words, *flags) for _ in range(2))
     machines.join(words, *flags, FAILS="yes")
     assert machines.ends(first, second) == [0, 0], machines.outputs
@@ -155,7 +155,7 @@ def test_a_loss_that_changes_is_examined_again(machines):
     step = STEP.replace(", y)", ", y) + (model(x).std() if epoch == 2 else model(x).mean() if epoch else 0)")
     first, second = (machines.join(written(machines, step), *PAIR) for _ in range(2))
     machines.one_result(first, second)
-    assert [len(each) for each in first.batches[1:]] == [8] * 16 + [12] * 7
+    assert [len(each) for each in first.batches[15:]] == [8] * 2 + [12] * 7
     assert "because one step was cut although its loss had a term" in first.output
 
 
@@ -185,10 +185,10 @@ own = copy.deepcopy(ema.state_dict() | ema_state)"""
 
 @pytest.mark.parametrize("quotas", [(), ("--set", "quotas=[2,1]")], ids=["led", "lockstep"])
 def test_all_machines_end_with_the_first_ones_statistics_in_a_moving_average(machines, quotas):
-    words = written(machines, STEP + UPDATE, layer="nn.BatchNorm1d(8)", size=24)
+    words = written(machines, STEP + UPDATE, layer="nn.BatchNorm1d(8)", size=48)
     file = machines.folder / "train.py"
     text = file.read_text().replace("\noptimizer = ", f"{MOVING_AVERAGE}optimizer = ")
-    text = text.replace("range(3)", "range(8)").replace("losses], ", "ema.state_dict() | ema_state], ")
+    text = text.replace("range(3 ", "range(15 ").replace("losses], ", "ema.state_dict() | ema_state], ")
     file.write_text(f"import copy{text}torch.save(own, 'own.pt')")
     first, second = (machines.join(words, *EXACT, "--machines", "2", *quotas) for _ in range(2))
     _, saved = machines.one_result(first, second)

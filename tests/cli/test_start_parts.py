@@ -92,7 +92,7 @@ def test_a_host_behind_a_router_serves_without_waiting_for_a_call(monkeypatch, t
 @pytest.mark.parametrize(
     ("stored", "wish", "batch"),
     [
-        (None, None, "grow"),
+        (None, None, "split"),
         (None, "split", "split"),
         ({"has_stepped": True}, "split", "grow"),
         ({"has_stepped": True, "batch": "split"}, "grow", "split"),
@@ -174,7 +174,7 @@ def test_a_late_final_model_brings_its_machines_last_record_unless_another_has_i
     seat = Seat(Folder(tmp_path / "place"), tmp_path / "seat.json")
     seat.rank = 1
     seat.announce({"state": "training", "working_folder": folder})
-    records = Records(seat, tmp_path, 2)
+    records = Records(seat, tmp_path, {"machines": 2})
     records._keep(records.record | {"state": "finished", "working_folder": "/own", "has_ended": True})
     (tmp_path / "final/training-0").mkdir(parents=True)
     (tmp_path / "final/training-0/final.pt").touch()
@@ -201,7 +201,7 @@ def test_a_machine_that_will_not_come_is_named_once_and_not_by_a_later_start(sta
         seat = Seat(Folder(tmp_path / "place"), tmp_path / "seat.json")
         seat.rank = rank
         seat.seats.refresh()
-        return Records(seat, tmp_path, 2)
+        return Records(seat, tmp_path, {"machines": 2})
 
     first = records_of(0)
     second = records_of(1)
@@ -217,7 +217,7 @@ def test_a_verdict_is_said_with_the_next_beat_and_once_while_it_lasts(tmp_path, 
     for rank in range(2):
         seat = Seat(Folder(tmp_path / "place"), tmp_path / "seat.json")
         seat.rank = rank
-        both.append(Records(seat, tmp_path, 1, "split"))
+        both.append(Records(seat, tmp_path, {"machines": 1, "batch": "split"}))
     first, second = both
     for reason, is_said in [(None, False), ("30 times", True), ("31 times", False), (None, False), ("link", True)]:
         second.report = {"state": "waiting", "idle": reason}

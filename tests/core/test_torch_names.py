@@ -35,11 +35,10 @@ OPTIONAL = {  # the code has a fallback for these, or only recognizes them. An o
     "torch._C": "_is_cow_tensor _storage_Use_Count",
     "torch.ops.mkldnn": "_linear_pointwise",
     "torch._C._autograd": "_top_saved_tensors_default_hooks",
-    "torch._C._functions.MulBackward0": "_input_metadata _saved_self _saved_other",
+    "torch._C._functions.MulBackward0": "_input_metadata",
+    "torch.ops.aten.add.Tensor": "_schema",
     "torch._C._functions.NllLossBackward0": """
         _saved_reduction _saved_ignore_index _saved_target _saved_weight _saved_total_weight""",
-    "torch._C._functions.BinaryCrossEntropyWithLogitsBackward0": "_saved_pos_weight",
-    "torch.nn.parallel.distributed": "_DDPSink",
     "torch.utils.data.dataloader": "_next_data _num_yielded _reset _shutdown_workers",
     "torch.utils.data": "_utils",
     "torch.utils.data._utils.fetch": "_MapDatasetFetcher",

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from distsgd.split_batch.options import Cutting, StepOptions
+from distsgd.split_batch.options import StepOptions
 from distsgd.split_batch.quotas import Balance, Deal, Machine, Step, alone_s, apportion, paced, useless
 from distsgd.split_batch.settings import Settings
 from distsgd.split_batch.shape import Shape
@@ -82,7 +82,7 @@ def test_a_machines_processes_get_passes_of_one_size(rows, last):
     machines = [Machine(rank, *row) for rank, row in enumerate(rows)]
     batches = [[*range(8)], [*range(8, 16)], [*range(16, 16 + last)]]
     shape = Shape(None, 8, 3, 1)
-    terms = StepOptions(shape=shape, own=shape, is_free=True, find_cutting=Cutting)
+    terms = StepOptions(shape=shape, own=shape, is_free=True)
     computed = []
     for parts in Deal.best(machines, Step(3, 8, grain=1, is_even=True)).parts(batches, 0).values():
         works = [Work.of(parts, process, batches, 0, terms) for process in range(len(parts))]

@@ -2,6 +2,9 @@
 
 import weakref
 from contextlib import nullcontext
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import torch
@@ -13,14 +16,44 @@ from torch.nn.functional import (
     logsigmoid,
     mse_loss,
     normalize,
+    scaled_dot_product_attention,
 )
+from torch.nn.utils.rnn import pad_sequence
+from torch.utils.data import default_collate
 
+from distsgd.integrations.split.proving import Proof
+from distsgd.split_batch.batch_norm import BatchNorms
 from distsgd.split_batch.cutting.activations import release
-from distsgd.split_batch.cutting.gradient_check import Measured, best_way
-from distsgd.split_batch.cutting.looks import Looks
-from distsgd.split_batch.cutting.loss_graph import by_its_graph
-from distsgd.split_batch.cutting.losses import fitting, tokens_of, weights_by_way
-from distsgd.split_batch.options import Cutting, Loss
+from distsgd.split_batch.cutting.losses import tokens_of
+from distsgd.split_batch.options import Cutting, Loss, StepOptions
+from distsgd.split_batch.shape import Shape
+
+JOINT = Cutting(Loss.JOINT)
+
+
+def proven(model, loss_of, data, collate=default_collate, size=6, is_free=True):
+    """Return the answer of a proof. Unless its step `is_free`, the weights move between its passes."""
+    shape = Shape(None, size, 1, 1)
+    answers = []
+    split = SimpleNamespace(parameters=[*model.parameters()], is_sharded=False, batch_norms=BatchNorms(model))
+    split.asked_for_proof, split.answer = 0, answers.append
+    split.options = StepOptions(shape=shape, own=shape, is_free=is_free)
+    split.weights_and_buffers = [*model.state_dict().values()]
+
+    def read(*batches):
+        return [collate([data[each] for each in batch]) for batch in batches]
+
+    proof = Proof(split, lambda count: [each * len(data) // count for each in range(count)], read, Path("nowhere"))
+    while not answers:
+        before = [each.clone() for each in split.weights_and_buffers]
+        for _, batch in proof.coming():
+            proof.begin_pass()
+            loss = loss_of(batch)
+            proof.backward(partial(lambda loss, factor: (loss * factor).backward(), loss), loss)
+        assert all(map(torch.equal, before, split.weights_and_buffers))
+        assert not any(each.grad is not None and each.grad.any() for each in model.parameters())
+        split.parameters[0].data.add_(0.1)
+    return answers[0]
 
 
 def diagonal(scores):
@@ -43,6 +76,7 @@ LOSSES = {
         lambda y, labels: cross_entropy(y[:, 0], labels[:, 0], 9 ** torch.arange(9.0)),
     ),
     "a ratio": (Cutting(Loss.JOINT), lambda y, _: y[:, 0].sum() / y[:, 1].sum()),
+    "a mean times the size": (Cutting(Loss.SUM), lambda y, _: y.square().mean() * len(y)),
     "a scaled sum": (Cutting(Loss.MEAN), lambda y, _: y.square().sum() * (1 / len(y))),
     "many terms": (Cutting(Loss.MEAN), lambda y, _: sum(y.square().mean() for _ in range(1100))),
     "smoothed": (Cutting(Loss.TOKEN_MEAN), lambda y, labels: cross_entropy(y.mT, labels, label_smoothing=0.1)),
@@ -59,26 +93,27 @@ def task():
     return nn.Sequential(nn.Embedding(9, 5), nn.Linear(5, 9, bias=False)), words, is_padding
 
 
+@pytest.mark.parametrize("is_free", [True, False])
 @pytest.mark.parametrize(("expected", "loss"), LOSSES.values(), ids=LOSSES)
-def test_both_ways_find_the_rule(task, expected, loss):
+def test_a_proof_finds_the_rule(task, expected, loss, is_free):
     model, words, is_padding = task
-    batch = {"labels": words.masked_fill(is_padding, -100), "words": words}
-    parts = [{key: each[rows] for key, each in batch.items()} for rows in (slice(2), slice(2, 6))]
-
-    def loss_of(batch):
-        return loss(model(batch["words"]), batch["labels"])
-
-    assert by_its_graph(loss_of(batch), batch, 6) == expected
-    whole, *of_parts = (loss_of(each).item() for each in (batch, *parts))
-    ways = fitting(weights_by_way(batch, parts, [2, 4]), whole, of_parts, False)
-    assert next(iter(ways), Cutting(Loss.JOINT)) == expected
+    data = [{"labels": own.masked_fill(mask, -100), "words": own} for own, mask in zip(words, is_padding, strict=True)]
+    assert proven(model, lambda batch: loss(model(batch["words"]), batch["labels"]), data, is_free=is_free) == expected
 
 
 def test_a_scripts_own_padding_is_found(task):
     model, words, is_padding = task
-    batch = words.masked_fill(is_padding, 0), words
-    cutting = by_its_graph(cross_entropy(model(words).flatten(0, 1), batch[0].flatten(), ignore_index=0), batch, 6)
-    assert tokens_of(batch, cutting, 6) == [2, 3, 4, 5, 6, 7]
+    batch = [words.masked_fill(is_padding, 0), words]
+
+    def loss_of(batch):
+        return cross_entropy(model(batch[1]).flatten(0, 1), batch[0].flatten(), ignore_index=0)
+
+    assert tokens_of(batch, proven(model, loss_of, [*zip(*batch, strict=True)]), 6) == [2, 3, 4, 5, 6, 7]
+
+
+def points(dtype=torch.float32):
+    torch.manual_seed(0)
+    return [*zip(torch.randn(48, 4, dtype=dtype), torch.randint(3, (48,)), strict=True)]
 
 
 COUPLED = {
@@ -90,28 +125,78 @@ COUPLED = {
 
 @pytest.mark.parametrize("loss", COUPLED.values(), ids=COUPLED)
 def test_a_summand_that_reaches_several_samples_keeps_the_batch_whole(loss):
-    torch.manual_seed(0)
-    labels = torch.arange(6) % 3
-    assert by_its_graph(loss(nn.Linear(4, 3)(torch.randn(6, 4)), labels), [labels], 6) == Cutting(Loss.JOINT)
+    data, model = points(), nn.Linear(4, 3)
+    assert proven(model, lambda batch: loss(model(batch[0]), batch[1]), data) == JOINT
 
 
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
-@pytest.mark.parametrize("is_known", [True, False])
-def test_gradients_show_class_weights_where_all_samples_have_one_loss(dtype, is_known):
-    """If the weights are not known, no way fits."""
+def test_gradients_show_class_weights_where_all_samples_have_one_loss(dtype):
+    data, model = points(dtype), nn.Linear(4, 3, bias=False, dtype=dtype)
+    nn.init.zeros_(model.weight)
+    found = proven(model, lambda batch: cross_entropy(model(batch[0]).float(), batch[1], WEIGHTS), data)
+    assert found == Cutting(Loss.TOKEN_MEAN, has_class_weights=1)
+
+
+class FusedSum(torch.autograd.Function):
+    @staticmethod
+    def forward(context, y):
+        context.save_for_backward(y)
+        return y.square().sum()
+
+    @staticmethod
+    def backward(context, factor):
+        return 2 * factor * context.saved_tensors[0]
+
+
+def attends(model, x):
+    y = model(x)[:, None, :, None]
+    return scaled_dot_product_attention(y, y, y, dropout_p=0.5).square().mean()
+
+
+MODELS = {  # the layer in the middle, the loss from the model and its inputs, and the rule
+    "dropout": (nn.Dropout(0.5), lambda model, x: model(x).square().mean(), Loss.MEAN),
+    "dropout in attention": (nn.Tanh(), attends, Loss.MEAN),
+    "BatchNorm": (nn.BatchNorm1d(8), lambda model, x: model.train()(x).square().mean(), Loss.MEAN),
+    "noise": (
+        nn.Tanh(),
+        lambda model, x: model(x + torch.randn_like(x) * torch.rand(len(x), 1)).exp().mean(),
+        Loss.MEAN,
+    ),
+    "a fused sum": (nn.Tanh(), lambda model, x: FusedSum.apply(model(x)), Loss.SUM),
+    "a sum over the setting": (nn.Tanh(), lambda model, x: model(x).square().sum() / 6, Loss.SUM),
+    "mixup": (nn.Tanh(), lambda model, x: model(x + x[torch.randperm(len(x))]).square().mean(), Loss.JOINT),
+    "negatives": (
+        nn.Tanh(),
+        lambda model, x: (y := model(x)).mul(y[torch.randint(len(x), (len(x),))]).mean(),
+        Loss.JOINT,
+    ),
+    "the strongest inputs": (nn.Tanh(), lambda model, x: model(x * (x.mean(0) > 0)).square().mean(), Loss.JOINT),
+    "no number": (nn.Tanh(), lambda model, x: model(x).mean() * torch.nan, Loss.JOINT),
+}
+
+
+@pytest.mark.parametrize("is_free", [True, False])
+@pytest.mark.parametrize(("layer", "loss", "expected"), MODELS.values(), ids=MODELS)
+def test_a_proof_sees_through_noise_and_into_the_model(layer, loss, expected, is_free):
+    data, model = points(), nn.Sequential(nn.Linear(4, 8), layer, nn.Linear(8, 3))
+    assert proven(model, lambda batch: loss(model, batch[0]), data, is_free=is_free) == Cutting(expected)
+    assert layer.training
+
+
+@pytest.mark.parametrize("noise", [0, 0.1])
+@pytest.mark.parametrize("is_masked", [True, False])
+def test_padding_keeps_the_batch_whole_unless_it_is_masked(is_masked, noise):
     torch.manual_seed(0)
-    class_weights = torch.tensor([1.0, 4.0])
-    weight = torch.zeros(16, 2, dtype=dtype, requires_grad=True)
-    whole = {"labels": torch.tensor([0, 0, 0, 1, 1, 1, 1, 1]), "x": torch.randn(8, 16, dtype=dtype)}
-    parts = [{key: each[rows] for key, each in whole.items()} for rows in (slice(3), slice(3, 8))]
+    data, model = [torch.randn(2 + each % 9, 4) for each in range(48)], nn.GRU(4, 3, batch_first=True)
 
-    def measured(batch):
-        loss = cross_entropy((batch["x"] @ weight).float(), batch["labels"], class_weights)
-        return Measured(loss.item(), [torch.autograd.grad(loss, weight)[0].flatten().float()])
+    def collate(rows):
+        padded = pad_sequence([each + noise * torch.randn_like(each) for each in rows], batch_first=True)
+        return padded, torch.tensor([len(each) - 1 if is_masked else -1 for each in rows])
 
-    ways = weights_by_way(whole, parts, [3, 5], class_weights if is_known else None)
-    found = best_way(ways, measured(whole), [*map(measured, parts)], is_coarse=dtype == torch.bfloat16)
-    assert found == (Cutting(Loss.TOKEN_MEAN, has_class_weights=1) if is_known else Cutting(Loss.JOINT))
+    def loss_of(batch):
+        return model(batch[0])[0][range(len(batch[1])), batch[1]].square().mean()
+
+    assert proven(model, loss_of, data, collate) == Cutting(Loss.MEAN if is_masked else Loss.JOINT)
 
 
 @pytest.mark.parametrize("has_hooks", [False, True])
@@ -148,7 +233,6 @@ WEIGHTED = {  # whether it can be cut, and the loss from the outputs, the labels
     "a fixed pos_weight": (True, lambda y, labels, _: binary(y, labels, torch.tensor(3.0))),
     "a mean and a penalty": (True, lambda y, labels, weight: cross_entropy(y, labels) + weight.abs().sum()),
     "a sum and a penalty": (False, lambda y, labels, weight: each_loss(y, labels).sum() + weight.abs().sum()),
-    "a mean times the size": (False, lambda y, labels, _: cross_entropy(y, labels) * len(y)),
     "weights with the sum 1": (False, lambda y, labels, _: (WEIGHTS[labels].softmax(0) * each_loss(y, labels)).sum()),
     "a small sum of weights": (False, lambda y, labels, _: each_loss(y, labels).sum() / (WEIGHTS[labels] / 40).sum()),
     "a mean of weights": (False, lambda y, labels, _: (each_loss(y, labels) / WEIGHTS[labels].mean()).mean()),
@@ -163,9 +247,6 @@ WEIGHTED = {  # whether it can be cut, and the loss from the outputs, the labels
 
 @pytest.mark.parametrize(("is_cuttable", "loss"), WEIGHTED.values(), ids=WEIGHTED)
 def test_weights_that_depend_on_the_batch_keep_it_whole(is_cuttable, loss):
-    torch.manual_seed(0)
-    model = nn.Linear(4, 3)
-    looks = Looks()
-    for labels in torch.randint(3, (4, 16)):
-        looks.look_at(loss(model(torch.randn(16, 4)), labels, model.weight), [labels], 16, may_differentiate=True)
-    assert looks.cutting == Cutting(Loss.MEAN if is_cuttable else Loss.JOINT)
+    data, model = points(), nn.Linear(4, 3)
+    found = proven(model, lambda batch: loss(model(batch[0]), batch[1], model.weight), data, size=16)
+    assert found == Cutting(Loss.MEAN if is_cuttable else Loss.JOINT)

@@ -14,7 +14,7 @@ from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.integrations.parts import mean_of
 from distsgd.participant.optimizer import participant_of
 from distsgd.participant.plan import Plan
-from distsgd.split_batch.options import Cutting, StepOptions
+from distsgd.split_batch.options import StepOptions
 from distsgd.split_batch.settings import Settings
 from distsgd.split_batch.shape import Shape
 
@@ -42,7 +42,7 @@ def train(folder, more, processes, is_sharded):
         fully_shard(model, mesh=mesh)
     optimizer = DistributedOptimizer(torch.optim.Adam(model.parameters(), RATE), model, "split_local_sgd", **settings)
     participant = participant_of(optimizer)
-    split = participant.split(StepOptions(shape=SHAPE, own=SHAPE, is_free=True, find_cutting=Cutting), Settings([3, 1]))
+    split = participant.split(StepOptions(shape=SHAPE, own=SHAPE, is_free=True), Settings([3, 1]))
     participant.begin(Plan(total=STEPS))
     for _ in range(STEPS):
         participant.begin_step()

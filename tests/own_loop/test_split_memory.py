@@ -11,7 +11,7 @@ from rank_pool import run_processes
 from distsgd import DistributedOptimizer
 from distsgd.participant.optimizer import participant_of
 from distsgd.participant.plan import Plan
-from distsgd.split_batch.options import Cutting, StepOptions
+from distsgd.split_batch.options import StepOptions
 from distsgd.split_batch.settings import Settings
 from distsgd.split_batch.shape import Shape
 
@@ -24,7 +24,7 @@ def train(folder, settings):
     model = network()
     optimizer = DistributedOptimizer(adamw(model), model, elastic=folder, timeout_s=120, **settings)
     participant = participant_of(optimizer)
-    split = participant.split(StepOptions(shape=SHAPE, own=SHAPE, is_free=True, find_cutting=Cutting), Settings([3, 1]))
+    split = participant.split(StepOptions(shape=SHAPE, own=SHAPE, is_free=True), Settings([3, 1]))
     participant.begin(Plan(total=STEPS))
     for _ in range(STEPS):
         participant.begin_step()

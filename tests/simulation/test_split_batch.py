@@ -42,7 +42,7 @@ class Run:
         self.scenario = scenario
         self.slower = slower
         self.options = StepOptions(
-            shape=shape, own=shape, is_free=is_free, may_be_led=may_be_led, find_cutting=lambda: Cutting(loss)
+            shape=shape, own=shape, is_free=is_free, may_be_led=may_be_led, cutting=Cutting(loss)
         )
         self.samples = scenario.steps * shape.samples
         self.times = {}  # at which each step has first ended

@@ -118,9 +118,8 @@ class User:
 
     def start(self, machine):
         command = [sys.executable, SOURCE]
-        plan = Plan(
-            command, Path(".distsgd"), RESTARTS, self.story.machines, None, {"timeout_s": TIMEOUT_S}, False, 600
-        )
+        settings = {"timeout_s": TIMEOUT_S, "check": False}  # this user edits the script, and wants to continue
+        plan = Plan(command, Path(".distsgd"), RESTARTS, self.story.machines, None, settings, False, 600, "grow")
         if not self.system.living("join", machine):
             self.system.execute("join", machine, lambda: Launcher(Store(self.system.network), plan).run())
 

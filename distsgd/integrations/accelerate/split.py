@@ -104,7 +104,7 @@ class SplitAccelerator:
                 self._count_at_backward in (None, self.accelerator.step), "--batch", "split", *SEVERAL_BLOCKS
             )
         self._count_at_backward = self.accelerator.step
-        if self._has_cleared and passes.split.dealer.insists:
+        if self._has_cleared and passes.split.insists:
             passes.split.keep_alone(CLEARS_EARLY)
         elif self._has_cleared and not self._has_warned:
             passes.participant.say(f"finds that {CLEARS_EARLY}. On several machines, the result is NOT EXACT")

@@ -69,7 +69,7 @@ class FromLoader:
         self.loader = loader
 
     def _check_length(self, length: int) -> None:
-        insists = self.stepping.passes is not None and self.stepping.passes.split.dealer.insists
+        insists = self.stepping.passes is not None and self.stepping.passes.split.insists
         if abs(length - self._length) > SLACK * self._length * (not insists):
             raise refusal(f"has changed its training loader from {self._length} to {length} batches", NEXT_TRAINING)
         if length != self._length:
@@ -102,7 +102,7 @@ class FromLoader:
             passes.options.may_repeat = False
             passes.options.reads_ahead = True
             passes.split.keep_alone("the script reads one batch ahead")
-            if not passes.split.dealer.insists:
+            if not passes.split.insists:
                 self.loop.participant.say(AHEAD)
 
     def before_forward(self) -> None:

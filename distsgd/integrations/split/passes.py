@@ -156,11 +156,11 @@ class Passes:
 
     def _open_proof(self) -> bool:
         """Return whether its passes take the place of those that would only follow this step."""
-        dealer = self.split.dealer
+        asked_at = self.split.asked_for_proof
         proof, self.proof = self.proof, None
-        if not dealer.is_proving or self.work.fraction:
+        if asked_at is None or self.work.fraction:
             return False
-        if proof is None or proof.asked_at != dealer.agreed.proofs.asked_at:
+        if proof is None or proof.asked_at != asked_at:
             proof = Proof(self.split, self.data.examples, self.examples, self._folder)
         if passes := proof.coming():
             self.proof = proof
@@ -233,7 +233,7 @@ class Passes:
         if self.current is not None and not self.current.has_backward:
             self._has_gap |= not self.split.is_alone or self.is_uncounted()
             with noting_refusals():
-                require_shareable(not (self.split.dealer.insists and self.is_uncounted()), "the script", ..., *REGROUPS)
+                require_shareable(not (self.split.insists and self.is_uncounted()), "the script", ..., *REGROUPS)
             self.split.keep_alone("the script leaves out the backward pass of some batches")
 
     def _note_skipping(self) -> None:

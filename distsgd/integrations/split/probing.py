@@ -67,7 +67,7 @@ class Probing:
                 split.keep_alone(CHANGES_BUFFER % name)
 
     def _marks_of_buffers(self) -> dict[tuple[str, torch.Size], int]:
-        buffers = self.split.dealer.batch_norms.other_buffers()
+        buffers = self.split.batch_norms.other_buffers()
         return {(name, each.shape): fingerprint(local(each)) for name, each in buffers if not is_lazy(each)}
 
     def _setup(self) -> int:

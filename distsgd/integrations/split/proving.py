@@ -19,7 +19,7 @@ from distsgd.integrations.seeding import seeded
 from distsgd.split_batch.checks.probes import is_coarse, sampling
 from distsgd.split_batch.cutting import losses
 from distsgd.split_batch.cutting.gradient_check import Measured, best_way
-from distsgd.split_batch.cutting.loss_graph import class_weights_of, form_of, ignored_labels_of
+from distsgd.split_batch.cutting.loss_graph import class_weights_of, counts_of, form_of
 from distsgd.split_batch.cutting.same_draws import Draw, SameDraws, rows_of
 from distsgd.split_batch.options import Cutting, Loss
 from distsgd.split_batch.quotas import Batch
@@ -38,7 +38,7 @@ class Proof:
         self, split: Split, spread: Callable[[int], Batch], read: Callable[..., list[Any]], folder: Path
     ) -> None:
         self.split = split
-        self.asked_at = split.dealer.agreed.proofs.asked_at
+        self.asked_at = split.asked_for_proof
         self.batches: list[Any] = []  # the whole, its head and its tail
         self._spread = spread
         self._read = read
@@ -66,14 +66,15 @@ class Proof:
         return passes if is_free else [passes[len(self._measured)]]
 
     def _choose_batches(self) -> None:
-        """The head gets the shortest samples and the lowest labels, so that padding and weights make a difference."""
+        """The head gets the shortest samples and the lowest labels, and the tail all kinds. So the two differ much."""
         options = self.split.options
         units = min(min(options.own.batch_size, options.shape.batch_size) // options.grain, MOST_SAMPLES)
         count, border = units * options.grain, max(1, units // 3) * options.grain
         spread = self._spread(max(SEARCHED, count))
         keys = [*map(losses.size_and_labels, self._read(*([each] for each in spread)))]
         ranked = [sample for _, sample in sorted(zip(keys, spread, strict=True))]
-        samples = ranked[:border] + ranked[border - count :]
+        gap = (len(ranked) - border) // (count - border)
+        samples = ranked[:border] + ranked[::-gap][: count - border]
         self._rows = [range(count), range(border), range(border, count)]
         whole, again, *parts = self._read(samples, samples, samples[:border], samples[border:])
         if not all(map(torch.equal, losses.tensors_in(whole), losses.tensors_in(again))):  # as with augmentation
@@ -86,9 +87,9 @@ class Proof:
         stack.enter_context(self._noting_failure())
         if not self.split.options.is_free:
             stack.enter_context(self._at_first_weights())
-        stack.enter_context(self.split.dealer.batch_norms.frozen())
+        stack.enter_context(self.split.batch_norms.frozen())
         stack.enter_context(torch.compiler.set_stance("force_eager"))
-        stack.enter_context(seeded(self.asked_at))
+        stack.enter_context(seeded(0))
         mode = stack.enter_context(SameDraws(self._draws, self._rows[len(self._measured)], len(self._rows[0])))
         self._draws = self._draws if self._measured else mode.draws
 
@@ -103,7 +104,7 @@ class Proof:
         if not self._measured:
             sizes = [*map(len, self._rows[1:])]
             whole, *parts = self.batches
-            self._ways = losses.weights_by_way(whole, parts, sizes, ignored_labels_of(loss), class_weights_of(loss))
+            self._ways = losses.weights_by_way(whole, parts, sizes, counts_of(loss), class_weights_of(loss))
             self._is_coarse = is_coarse(loss, split.parameters)
         with self._running, sampling(loss, split.parameters, discards=True) as gradients:
             backward(float(not split.is_sharded))
@@ -112,7 +113,7 @@ class Proof:
         if not (math.isfinite(measured.loss) and all(each.isfinite().all() for each in gradients)):
             self._fail()
         elif len(self._measured) == len(self._rows):
-            self.split.dealer.answer = self.asked_at, self._compare(*self._measured)
+            self.split.answer(self._compare(*self._measured))
 
     def _compare(self, whole: Measured, *parts: Measured) -> Cutting:
         """A sharded model shows no gradients. Its loss alone must then be exact, or clearly a sum."""
@@ -136,7 +137,7 @@ class Proof:
             self.give_up()
 
     def give_up(self) -> None:
-        self.split.dealer.answer = self.asked_at, Cutting(Loss.JOINT)
+        self.split.answer(Cutting(Loss.JOINT))
 
     @contextmanager
     def _at_first_weights(self) -> Iterator[None]:

@@ -19,8 +19,10 @@ def class_weights_of(loss: Tensor) -> Tensor | None:
     return next((each._saved_weight for each in _label_means(loss) if each._saved_weight is not None), None)
 
 
-def ignored_labels_of(loss: Tensor) -> list[int]:
-    return [(each._saved_ignore_index + 2**63) % 2**64 - 2**63 for each in _label_means(loss)]  # torch has no sign
+def counts_of(loss: Tensor) -> dict[int, float]:
+    """Return the label that each mean over labels ignores, and the weight of all the others."""
+    signed = ((each._saved_ignore_index + 2**63) % 2**64 - 2**63 for each in _label_means(loss))
+    return dict(zip(signed, (float(each._saved_total_weight) for each in _label_means(loss)), strict=True))
 
 
 def is_narrow(loss: Tensor) -> bool:

@@ -1,5 +1,6 @@
 """The ways in which the loss of a batch may follow from those of its parts."""
 
+import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
@@ -48,13 +49,18 @@ def size_and_labels(sample: Any) -> list[float]:
 
 
 def weights_by_way(
-    whole: Any, parts: Sequence[Any], sizes: Sequence[int], ignored: Sequence[int], class_weights: Tensor | None
+    whole: Any, parts: Sequence[Any], sizes: Sequence[int], totals: Mapping[int, float], class_weights: Tensor | None
 ) -> dict[Cutting, list[float]]:
     """Return the weight of each part's loss, for each way in which the loss of the whole may follow from them.
 
-    Ways may agree on these samples. So those come first that the loss suggests, by the labels that it has `ignored`.
+    Ways may agree on these samples. So those come first that give the `totals` of the loss, by ignored label.
     """
-    of_loss = [way for each in ignored for way in _ways_to_count(whole, each, class_weights)]
+    of_loss = [
+        way
+        for ignored, total in totals.items()
+        for way in _ways_to_count(whole, ignored, class_weights)
+        if math.isclose(sum(tokens_of(whole, way, 1, class_weights)), total, rel_tol=COARSE_ROUNDING)
+    ]
     of_sequences = [way for way in of_loss if way.has_class_weights or tensors_in(whole)[way.tensor].dim() > 1]
     others = [way for each in (IGNORED, 0) for way in _ways_to_count(whole, each, None)]
     weights = {}

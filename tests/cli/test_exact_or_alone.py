@@ -1,0 +1,175 @@
+"""Without any flag, the first machine ends with the result of the script alone, whether or not another can help."""
+
+import signal
+import sqlite3
+import textwrap
+from contextlib import closing
+
+import pytest
+import torch
+from environments import python_with
+from joined_machines import DISTSGD
+from test_split_adapters import alone
+
+pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
+SCRIPT = """
+import copy, itertools, os, sqlite3, time, torch
+from torch import nn
+from torch.nn.functional import cross_entropy
+from torch.utils.data import DataLoader, TensorDataset
+import objective
+
+class Net(nn.Sequential):
+    def forward(self, x):
+        if self.training:
+            print([0] * len(x), file=open("batches", "a"))
+            time.sleep(0.006 * len(x) * ("DISTSGD_JOINED" in os.environ))
+        {in_model}
+        return super().forward(x)
+
+torch.manual_seed(0)
+points = torch.randn(96, 4)
+data = TensorDataset(points, (points[:, 0] + torch.randn(96) > 0).long())
+loader = DataLoader(data, 12, shuffle=True)
+model = Net(nn.Linear(4, 8), nn.Tanh(), nn.Linear(8, 2))
+optimizer = torch.optim.SGD(model.parameters(), 0.1, momentum=0.5)
+log = []
+{before}
+for epoch in range(5):
+    {in_epoch}
+    for x, y in loader:
+        optimizer.zero_grad()
+        loss = {loss}
+        loss.backward()
+        {step}
+    {after_epoch}
+torch.save([model.state_dict(), log], "result.pt")
+"""
+USUAL = {"before": "", "in_model": "", "in_epoch": "", "after_epoch": "", "step": "optimizer.step()"}
+USUAL["loss"] = "objective.FACTOR * cross_entropy(model(x), y)"
+HELPED = {
+    "a sum": {
+        "loss": "cross_entropy(model(x), y, reduction='sum') / 9",
+        "step": "optimizer.step(); log.append(loss.item())",
+    },
+    "a new loader in each epoch": {
+        "in_epoch": "loader = DataLoader(data, batch_sampler=torch.randperm(96).view(8, 12).tolist())"
+    },
+    "a term after a warm-up": {"loss": "cross_entropy(model(x), y) + (model(x).std() if epoch > 2 else 0)"},
+}
+ALONE = {  # with the words that say why
+    "a count": ({"step": "optimizer.step(); log.append(len(x))"}, "would lack the other machines' samples (len(x))"),
+    "a skip": ({"step": "optimizer.step()\n        if y.sum() > 8: continue"}, "samples (if y.sum() > 8)"),
+    "a model that mixes samples": ({"in_model": "x = x - x.mean(0)"}, "a step cannot be split"),
+    "a buffer": (
+        {"before": "model.register_buffer('seen', torch.zeros(()))", "in_model": "self.seen += x.sum()"},
+        "changes the model's buffer seen",
+    ),
+}
+UNSHAREABLE = {
+    "a closure": ({"step": "optimizer.step(lambda: loss)"}, "from its beginning"),
+    "a shorter loader": ({"in_epoch": "loader = DataLoader(data, 12 + 12 * (epoch > 2))"}, "from here on"),
+    "unfreezing": (
+        {"before": "model[0].requires_grad_(False)", "in_epoch": "model[0].requires_grad_(epoch > 2)"},
+        "from here on",
+    ),
+}
+
+
+def written(machines, **parts):
+    (machines.folder / "objective.py").write_text("FACTOR = 1")
+    (file := machines.folder / "train.py").write_text(SCRIPT.format(**USUAL | parts))
+    return [python_with(), str(file)]
+
+
+def start(machines, words, *flags, on=None):
+    machine = on or machines.add()
+    before = machine.output.count("this is machine")
+    machine.start(*DISTSGD, "start", machines.place, *flags, "--", *words)
+    machines.until(lambda: machine.output.count("this is machine") > before or machine.process.poll() is not None)
+    return machine
+
+
+def assert_result(machines, machine, expected):
+    assert machines.ends(machine) == [0], machines.outputs
+    torch.testing.assert_close(machine.result, expected, rtol=0, atol=1e-5, msg=lambda text: text + machines.outputs)
+    assert "not exact" not in machine.output.lower()
+
+
+def pair(machines, parts):
+    words = written(machines, **parts)
+    expected = alone(machines, words)
+    first = start(machines, words, "--machines", "2")
+    second = machines.join(words)
+    machines.until(lambda: (first.folder / "result.pt").exists())
+    machines.ends(second)
+    assert_result(machines, first, expected)
+    return first
+
+
+@pytest.mark.parametrize("parts", HELPED.values(), ids=HELPED)
+def test_another_machine_helps(machines, parts):
+    assert min(map(len, pair(machines, parts).batches)) < 12, machines.outputs
+
+
+@pytest.mark.parametrize(("parts", "why"), [*ALONE.values(), *UNSHAREABLE.values()], ids=[*ALONE, *UNSHAREABLE])
+def test_the_first_machine_trains_alone_and_says_why(machines, parts, why):
+    assert why in pair(machines, parts).output, machines.outputs
+
+
+def test_a_script_without_a_loader_trains_alone(machines):
+    before = "def drawn():\n    for _ in range(8): yield data[torch.randint(96, (12,))]"
+    first = pair(machines, {"before": before, "in_epoch": "loader = drawn()"})
+    assert "--batch grow" in first.output
+    assert machines.all[-1].process.returncode == 2
+
+
+def stopped(machines, words):
+    first = start(machines, words)
+    machines.until_batches(first, 27)
+    first.process.send_signal(signal.SIGTERM)
+    machines.ends(first)
+    assert not (first.folder / "result.pt").exists()
+    return first
+
+
+def test_continuing_restores_the_scripts_values(machines):
+    after_epoch = textwrap.dedent("""
+        log.append(score := model[2].bias.norm().item() * (1 + (epoch > 1) * 9) / (1 + epoch))
+        if score < record: record, kept = score, copy.deepcopy(model.state_dict())
+        if epoch == 4: model.load_state_dict(kept)""").replace("\n", "\n    ")
+    words = written(machines, before="record = 99", after_epoch=after_epoch)
+    expected = alone(machines, words)
+    assert_result(machines, start(machines, words, on=stopped(machines, words)), expected)
+
+
+def test_values_that_no_checkpoint_holds_are_not_lost_in_silence(machines):
+    words = written(machines, before="results = []", after_epoch="results.append(object())")
+    first = start(machines, words, on=stopped(machines, words))
+    assert machines.ends(first) == [2]
+    assert "no checkpoint can hold these variables: results" in first.output
+
+
+def test_other_code_and_a_finished_run_are_refused_under_their_name(machines):
+    words = written(machines)
+    first = stopped(machines, words)
+    (machines.folder / "objective.py").write_text("FACTOR = 2.0")
+    assert machines.ends(start(machines, words, on=first)) == [2]
+    assert "objective.py: has changed since the checkpoint" in first.output
+    assert machines.ends(start(machines, words, "--set", "check=false", on=first)) == [0], first.output
+    assert machines.ends(start(machines, words, "--set", "check=false", on=first)) == [2]
+    assert "HAS ALREADY FINISHED" in first.output
+
+
+def test_an_added_machine_writes_nothing_through_native_code_or_programs(machines):
+    after_epoch = """with sqlite3.connect("scores.db") as database:
+        database.execute("create table if not exists scores (epoch)")
+        database.execute("insert into scores values (?)", [epoch])
+    os.system(f"echo {epoch} >> epochs.txt")"""
+    words = written(machines, after_epoch=after_epoch)
+    first, second = start(machines, words, "--machines", "2"), machines.add()
+    second.working_folder = first.folder
+    assert machines.ends(first, machines.join(words, on=second)) == [0, 0], machines.outputs
+    with closing(sqlite3.connect(first.folder / "scores.db")) as database:
+        assert [epoch for (epoch,) in database.execute("select * from scores")] == [*range(5)]
+    assert (first.folder / "epochs.txt").read_text().split() == [*"01234"]
