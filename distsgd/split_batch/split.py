@@ -483,7 +483,7 @@ class Split:
             self.dealer.loss_change |= Change.WAS_CUT
         if names := [*self.options.partial, *(() if self._show_whole_loss(attempt) else self.options.of_loss)]:
             self.keep_alone(messages.reads_parts(names))
-        if attempt.own_samples != attempt.samples:
+        if attempt.own_samples != attempt.samples and not self.dealer.why_alone:
             self._name_partial([*names, *self.options.logged])
         self._worker.quota = attempt.own_samples / attempt.samples
         self._worker.late.tokens = attempt.tokens

@@ -166,7 +166,7 @@ def test_a_hidden_batch_norm_keeps_small_batches_whole(machines, kind):
     words = written(machines, STEP if is_scripted else STEP.replace("model(x)", "model(backbone(x))"), layer, size=4)
     first, second = (machines.join(words, *PAIR) for _ in range(2))
     assert machines.ends(first, second) == [0, 0], machines.outputs
-    assert {*map(len, first.batches + second.batches)} == {4}
+    assert {*map(len, first.batches)} == {4}
 
 
 MOVING_AVERAGE = """

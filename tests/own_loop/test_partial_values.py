@@ -37,7 +37,7 @@ CASES = {  # a loop, its partial values, and those that follow from its loss
             steps += 1
         """,
         "mean hits",
-        "loss total",
+        "total",
     ),
     "a sum before the step": (
         """
@@ -48,7 +48,7 @@ CASES = {  # a loop, its partial values, and those that follow from its loss
             optimizer.step()
         """,
         "total",
-        "loss",
+        "",
     ),
     "meters, lists and logs": (
         """
@@ -64,8 +64,8 @@ CASES = {  # a loop, its partial values, and those that follow from its loss
             writer.add_scalar("accuracy", accuracy, number)
             print(number * len(x), loss.item())
         """,
-        "meter accuracy len(x)",
-        "loss history",
+        "y accuracy len(x)",
+        "loss",
     ),
     "a loss that backward does not get": (
         """
@@ -102,8 +102,24 @@ CASES = {  # a loop, its partial values, and those that follow from its loss
             for label in y:
                 history[label] += [1]
         """,
-        "total metric meter history",
-        "loss",
+        "total metric y history",
+        "",
+    ),
+    "decisions, and the last batch": (
+        """
+        for epoch in range(1):
+            for x, y in loader:
+                loss = model(x)
+                if not loss:
+                    raise SystemExit(loss)
+                if y.sum() > 9:
+                    continue
+                loss.backward()
+                optimizer.step()
+            print(sum(len(x) for x, _ in loader), y)
+        """,
+        "if|y.sum()|>|9 y",
+        "",
     ),
     "a step in a function": (
         """
@@ -118,7 +134,7 @@ CASES = {  # a loop, its partial values, and those that follow from its loss
             hits += len(y)
         """,
         "hits",
-        "loss total",
+        "total",
     ),
 }
 
@@ -126,4 +142,4 @@ CASES = {  # a loop, its partial values, and those that follow from its loss
 @pytest.mark.parametrize(("loop", "own", "of_loss"), CASES.values(), ids=CASES)
 def test_the_batch_is_followed_through_the_loop(tmp_path, loop, own, of_loss):
     (file := tmp_path / "train.py").write_text(SETUP + textwrap.dedent(loop))
-    assert runpy.run_path(str(file))["found"] == [(own.split(), of_loss.split())]
+    assert runpy.run_path(str(file))["found"] == [([each.replace("|", " ") for each in own.split()], of_loss.split())]

@@ -67,6 +67,7 @@ class _Flow:
             self._take(statement, is_conditional)
             if isinstance(statement, ast.Return) and statement.value:
                 returned = max(returned, self._cover(statement.value))
+        self._loss = self._loss or ""  # what follows the loop has other batches
         for statement, _ in _in_order(getattr(blocks[1], "body", []) if blocks[1:] else []):
             if statement.lineno > getattr(block, "end_lineno", 0):  # it may read the epoch's last batch
                 self._take(statement, is_conditional=False)
@@ -127,7 +128,7 @@ class _Flow:
             self._covers[self._loss] = Cover.LOSS
         elif owner is None and callable(getattr(type(self._values.get(called)), "update", None)):  # as in torchmetrics
             self._name(called, max(map(self._cover, arguments), default=Cover.ALL))
-        elif is_statement and not (owner and self._cover(owner)) and not called.endswith("_"):
+        elif is_statement and not (owner and self._cover(owner)):
             for name, cover in (pair for each in arguments for pair in self._mentioned(each)):
                 self._name(name, cover)
 
@@ -156,7 +157,9 @@ class _Flow:
         elif isinstance(value, ast.Name | ast.Attribute) and (name := ast.unparse(value)) in self._covers:
             yield name, self._covers[name]
         else:
-            yield from (pair for each in ast.iter_child_nodes(value) for pair in self._mentioned(each))
+            own = {name for each in getattr(value, "generators", ()) for name in _names_in(each.target)}
+            pairs = (pair for each in ast.iter_child_nodes(value) for pair in self._mentioned(each))
+            yield from (pair for pair in pairs if pair[0] not in own)
 
 
 def _in_order(body: Sequence[ast.AST], is_conditional: bool = False) -> Iterator[tuple[ast.stmt, bool]]:
