@@ -3,6 +3,7 @@
 DistsgdError
 ├── ConfigError           wrong input, found before anything starts
 │   ├── DataError         a data set's files are wrong
+│   ├── DoubtError        sbatch's test refuses a job
 │   └── UnreachableError  SLURM does not answer
 ├── SubmissionError       SLURM rejected a job
 │   └── LimitError        but may accept fewer, or later
@@ -31,6 +32,10 @@ class DataError(ConfigError):
 
 class UnreachableError(ConfigError):
     """SLURM does not answer."""
+
+
+class DoubtError(ConfigError):
+    """`sbatch --test-only` refuses a job, which the real sbatch may still accept."""
 
 
 class SubmissionError(DistsgdError):

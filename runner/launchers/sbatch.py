@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from distsgd.runner.errors import ConfigError, LimitError, QueueError, SubmissionError, UnreachableError
+from distsgd.runner.errors import ConfigError, DoubtError, LimitError, QueueError, SubmissionError, UnreachableError
 from distsgd.runner.launchers.queue import output_of
 from distsgd.runner.launchers.slurm_environment import asked, default, fresh
 
@@ -72,6 +72,9 @@ def submit(
 
     try:  # if the queue is full, a real submission keeps trying for two minutes
         check(script(folder, len(tasks), parameters, python), parameters)
+    except DoubtError as error:
+        if len(tasks) > 1 and _test_only(script(folder, 1, parameters, python), parameters)[0]:
+            raise refusal(error) from error  # only the number of jobs is at fault
     except ConfigError as error:
         raise refusal(error) from error
     clusters: list[str] = []
@@ -79,6 +82,11 @@ def submit(
 
     def read(answer: bytes | str) -> str:
         clusters.extend(re.findall(r"on cluster (\S+)", os.fsdecode(answer)))
+        if bare := re.search(r"^(\d+)(?:;(\S+))?\s*\Z", os.fsdecode(answer), re.MULTILINE):  # as with --parsable
+            with contextlib.suppress(FailedSubmissionError):
+                return read_id(answer)
+            clusters.extend(filter(None, [bare[2]]))
+            return bare[1]
         return read_id(answer)
 
     executor = SlurmExecutor(folder, python=python)
@@ -98,7 +106,8 @@ def check(text: str, parameters: dict[str, Any]) -> str:
     """Return when and where SLURM would start a script. Raise `ConfigError` if it says that it would not.
 
     Only SLURM knows to which partition a site sends a job, and which limits apply. But its test counts only the nodes
-    that are up. So if some are down, and a partition is large enough, the real submission decides.
+    that are up, and refuses a reservation that starts later. So its refusal is a `DoubtError`, after which the real
+    submission decides, unless the queue is full, SLURM does not answer, or no partition is large enough.
     """
     accepted, output = _test_only(text, parameters)
     if accepted:
@@ -112,7 +121,7 @@ def check(text: str, parameters: dict[str, Any]) -> str:
             raise ConfigError("nodes", ..., problem, "use fewer, or change launcher.partition")
         if not (sizes and all_up):
             return f"{_one_line(output)}; some nodes may be down, and the job would wait for them"
-    raise rejection(output, parameters)
+    raise rejection(output, parameters, ConfigError if LIMIT.search(output) else DoubtError)
 
 
 def _test_only(text: str, parameters: dict[str, Any]) -> tuple[bool, str]:
@@ -126,11 +135,11 @@ def _test_only(text: str, parameters: dict[str, Any]) -> tuple[bool, str]:
     return done.returncode == 0, done.stderr
 
 
-def rejection(output: str, parameters: dict[str, Any]) -> ConfigError:
+def rejection(output: str, parameters: dict[str, Any], kind: type[ConfigError] = ConfigError) -> ConfigError:
     """Turn sbatch's error output into one line with the setting to blame and a remedy."""
     problem = f"sbatch says: {_one_line(output) or 'nothing'}"
     key, remedy = next((key, remedy) for cause, key, remedy in CAUSES if re.search(cause, problem, re.IGNORECASE))
-    kind = UnreachableError if re.search(UNREACHABLE, output, re.IGNORECASE) else ConfigError
+    kind = UnreachableError if re.search(UNREACHABLE, output, re.IGNORECASE) else kind
     if parameters.get(key) is None:
         return kind("launcher", "slurm", problem, remedy)
     if key == "nodes":

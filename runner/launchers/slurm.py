@@ -7,10 +7,11 @@ import json
 import re
 import secrets
 import shlex
+import shutil
 import signal
 import sys
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -21,7 +22,7 @@ from rich.console import Console
 from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.core.open_files import allow_many
 from distsgd.runner.configuration.slurm_settings import parameters
-from distsgd.runner.errors import ConfigError, LimitError, SubmissionError, UnreachableError
+from distsgd.runner.errors import ConfigError, DoubtError, LimitError, SubmissionError, UnreachableError
 from distsgd.runner.launchers import job_record, jobs, queue, sbatch, snapshot
 from distsgd.runner.launchers.planned_runs import PlannedRun, beginning, finished_before, open_folder, say, title
 from distsgd.runner.launchers.slurm_environment import AGAIN, UNNEEDED
@@ -39,7 +40,9 @@ from distsgd.runner.schema import Cell, Config
 SUBMISSIONS = "runs/.slurm"  # below results_dir
 MOST_CELLS = 500  # per array; SLURM's MaxArraySize is 1,001 by default, and each run's lock is an open file
 MOST_NAMED = 20  # if more runs are rejected, they are only counted
-NEVER_STARTS = re.compile(r"Partition(Config|\w+Limit)|BadConstraints|\w+PerJob\w*")  # squeue's reasons
+NEVER_STARTS = re.compile(  # squeue's reasons
+    r"Partition(Config|\w+Limit)|BadConstraints|\w+Per(Job|Node)\w*|QOSMin\w+|\w+NotAllowed"
+)
 LATER = "type the same command again later to submit only what is missing"
 # With `--export=NONE` a job reads the user's profile, which may set these variables. SLURM_JWT is a login token that
 # only sbatch needs: srun does not work with it, and it expires while the job waits.
@@ -93,19 +96,21 @@ def submit(cells: list[Cell], console: Console) -> int:
     """Submit the runs that are not finished, queued or running. Return 1 if SLURM rejects any, else 0.
 
     A living run with independent workers gets jobs for the workers that have none.
-    All jobs are checked first. If a check raises `ConfigError`, nothing is submitted.
+    All jobs are checked first. If a check raises `ConfigError`, nothing is submitted. Jobs that are in doubt go first,
+    and if the real sbatch refuses one too, that also raises `ConfigError`.
     """
     allow_many()
     runs = _placed(cells)
     alive = jobs.settle(run.folder for run in runs)
     lacking = {run.folder: workers for run in runs if (workers := _without_a_job(run, alive.get(run.folder)))}
     arrays = _arrays([run for run in runs if not (run.folder in lacking or _skip(run, console, alive.get(run.folder)))])
-    for array in (*lacking.values(), *(_first_array(_jobs(array)) for array in arrays)):
-        _check_array(array, _new_submission(array))
+    for workers in lacking.values():
+        _is_in_doubt(workers)
+    checked = [(array, _is_in_doubt(_first_array(_jobs(array)))) for array in arrays]
     for line in spending([run for array in arrays for run in array]):
         say(console, line)
     accepted = [_add_workers(workers[0], console) for workers in lacking.values()]
-    accepted += [_submit_array(array, console) for array in arrays]
+    accepted += [_submit_array(array, console, doubt) for array, doubt in sorted(checked, key=lambda pair: not pair[1])]
     if submitted := [run for array in (*lacking.values(), *arrays) for run in array if jobs.of(run.folder)]:
         _tell_held(submitted, console)
         results, identity = submitted[-1].results_dir, submitted[-1].folder.name
@@ -128,7 +133,8 @@ def submit_task(config: Config, task: Callable[[], None]) -> tuple[str, str | No
     array = _placed([(config, [])])
     submission = _new_submission(array)
     script, resources = _request(array, submission)
-    sbatch.check(script, resources)
+    with suppress(DoubtError):
+        sbatch.check(script, resources)
     if config.launcher.snapshot:
         snapshot.take(submission)
     try:
@@ -154,11 +160,20 @@ def dry_run(cells: list[Cell], console: Console) -> int:
         except UnreachableError as error:
             say(console, f"# not checked by SLURM: {error}")
         except ConfigError as error:
-            say(console, f"# {error}", style="red")
+            remark = " (this is only sbatch's test; a real submission decides)" * isinstance(error, DoubtError)
+            say(console, f"# {error}{remark}", style="red")
             exit_status = 1
     for line in spending(new, "would ask for" if exit_status else "would submit"):
         say(console, f"# {line}")
     return exit_status
+
+
+def _is_in_doubt(array: list[Placed]) -> bool:
+    try:
+        _check_array(array, _new_submission(array))
+    except DoubtError:
+        return True
+    return False
 
 
 def _check_array(array: list[Placed], submission: Path) -> str:
@@ -248,7 +263,7 @@ def _resources(array: list[Placed], submission: Path) -> dict[str, Any]:
     return {**resources, "setup": setup, "teardown": teardown, "job_name": name}
 
 
-def _submit_array(array: list[Placed], console: Console) -> bool:
+def _submit_array(array: list[Placed], console: Console, in_doubt: bool) -> bool:
     """Create the folders and submit the array, all under the runs' locks. Return whether SLURM accepted every run."""
     with ExitStack() as held:
         runs = []
@@ -260,6 +275,7 @@ def _submit_array(array: list[Placed], console: Console) -> bool:
         if not runs:
             return True
         submission, notes, siblings = _new_submission(runs), [], Siblings()
+        new = [run.folder for run in runs if not run.folder.exists()]
         if runs[0].config.launcher.snapshot:
             snapshot.take(submission)
         for run in runs:  # write "queued" before sbatch, so that it cannot overwrite a rank's "running"
@@ -277,7 +293,12 @@ def _submit_array(array: list[Placed], console: Console) -> bool:
         rejected, limited = runs[len(submitted) :], bool(ids) or isinstance(error, LimitError)
         for run in rejected:
             run.files.write_state("interrupted" if limited else "failed", f"not submitted: {error}")
-            if len(rejected) <= MOST_NAMED:
+        if in_doubt and not limited:  # a mistyped setting leaves no runs behind
+            for folder in (*new, submission):
+                shutil.rmtree(folder, ignore_errors=True)
+            raise ConfigError(str(error))
+        if len(rejected) <= MOST_NAMED:
+            for run in rejected:
                 run.report(console, "not submitted", style="red")
         say(console, str(error))
         if limited:

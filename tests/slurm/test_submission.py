@@ -203,7 +203,7 @@ REFUSED = {
     "launcher.partition=nope": ["launcher.partition=nope", "sbatch says: invalid partition specified: nope", "sinfo"],
     "nodes=100": ["nodes: the job needs 100", "partition", "use fewer"],
     "launcher.time=1h": ["launcher.time=1h", "HH:MM:SS"],
-    "launcher.mem=900T": ["mem=900T", "Requested node configuration is not available", "use fewer nodes"],
+    "launcher.mem=900T": ["mem=900T", "Requested node configuration is not available"],
     "launcher.constraint=nowhere": ["launcher.constraint=nowhere", "Invalid feature specification"],
     "launcher.additional_parameters={bogus: 1}": ["launcher.additional_parameters", "--bogus"],
 }

@@ -105,11 +105,11 @@ def test_what_sbatch_accepts_is_submitted_whatever_the_default_partition(slurm, 
     [
         (["short*|1|idle", "gpu|1|idle", "gpu|1|down*"], None),
         ([], None),  # the site hides its partitions
-        (["short*|1|idle", "gpu|2|mix"], "use fewer nodes or gpus_per_node"),
+        (["short*|1|idle", "gpu|2|mix"], None),  # as for a reservation that starts later
         (["short*|1|idle", "gpu|1|down*"], "the job needs 2, but partition short has 1, and sbatch says: Requested"),
     ],
 )
-def test_a_failed_test_counts_unless_nodes_that_are_down_explain_it(slurm, capsys, partitions, refusal):
+def test_a_failed_test_counts_only_if_no_partition_is_large_enough(slurm, capsys, partitions, refusal):
     slurm.say("sinfo", *partitions)
     test = 'echo "allocation failure: Requested node configuration is not available" >&2; exit 1'
     (slurm.folder / "sbatch").write_text(f'#!/bin/sh\n[ $1 != --test-only ] || {{ {test}; }}\necho "batch job 1"\n')
@@ -121,7 +121,17 @@ def test_a_failed_test_counts_unless_nodes_that_are_down_explain_it(slurm, capsy
     assert len(jobs()) == (refusal is None)
 
 
-@pytest.mark.parametrize("reason", ["PartitionTimeLimit", "QOSMaxWallDurationPerJobLimit", "Priority"])
+@pytest.mark.parametrize(
+    "reason",
+    [
+        "PartitionTimeLimit",
+        "QOSMaxWallDurationPerJobLimit",
+        "QOSMaxGRESPerNode",
+        "QOSMinGRES",
+        "QOSNotAllowed",
+        "Priority",
+    ],
+)
 def test_a_job_that_slurm_accepts_but_never_starts_is_pointed_out(slurm, capsys, reason):
     slurm.say("squeue", f"1|PENDING|{reason}||1:00")
     assert (f"does not start it ({reason})" in " ".join(submit(capsys)[1])) == (reason != "Priority")
@@ -182,3 +192,28 @@ def test_the_batch_script_trains_requeues_and_resumes(slurm: FakeSlurm, capsys: 
     assert (first.returncode, run.status(), slurm.asked("scontrol")[-1]) == (0, "queued", "requeue 1")
     assert start(restarts=1).wait() == 0
     assert (run.state()["status"], run.summary()["restarts"]) == ("finished", 1)
+
+
+def test_a_wrapper_may_print_only_the_id(slurm, capsys):  # dask/dask-jobqueue#209
+    (slurm.folder / "sbatch").write_text("#!/bin/sh\necho 15786755\n")
+    assert submit(capsys)[0] == 0
+    assert [*jobs().values()] == ["15786755"]
+
+
+def test_the_memory_of_an_outer_job_is_not_inherited(slurm, capsys, monkeypatch):  # mehta-lab/recOrder#482
+    for name in ("JOB_ID", "MEM_PER_CPU", "MEM_PER_GPU", "MEM_PER_NODE"):
+        monkeypatch.setenv(f"SLURM_{name}", "1024")
+    assert submit(capsys)[0] == 0
+    assert not [name for name in handed_over(slurm) if name.startswith("SLURM_MEM")]
+
+
+@pytest.mark.parametrize("seeds", [1, 3])
+def test_the_real_sbatch_decides_after_a_failed_test(slurm, capsys, seeds):
+    test = '#!/bin/sh\n[ $1 != --test-only ] || { echo "allocation failure: reservation not usable" >&2; exit 1; }\n'
+    (slurm.folder / "sbatch").write_text(test + 'echo "sbatch: error: Invalid account" >&2; exit 1\n')
+    with pytest.raises(ConfigError, match="sbatch says: Invalid account"):
+        submit(capsys, seeds=seeds)
+    assert not [path for path in Path("results").rglob("*") if path.is_file()]
+    (slurm.folder / "sbatch").write_text(test + 'echo "Submitted batch job 7"\n')
+    assert submit(capsys, seeds=seeds)[0] == 0
+    assert len(jobs()) == seeds
