@@ -14,6 +14,7 @@ from distsgd.runner.launchers.failures import Failure
 from distsgd.runner.launchers.queue import expand_ranges
 from distsgd.runner.launchers.slurm_task import not_again, place
 from distsgd.runner.runs import configured
+from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.schema import Config
 
@@ -28,7 +29,7 @@ CLEAN_UP = re.compile(r"Terminating StepId|Job step aborted|forcing job terminat
 TASKS = re.compile(r"^srun: error: (\S+): tasks? ([\d,-]+): (.+)$", re.MULTILINE)
 EXIT_CODE = re.compile(r"Exited with exit code (\d+)")
 SIGNALS = {"Killed": "was killed by SIGKILL", "Segmentation fault": "died of a segmentation fault (SIGSEGV)"}
-OUT_OF_MEMORY = re.compile(r"oom[-_ ]kill|OOM Killed|[Ee]xceeded (job |virtual )?memory limit|Out Of Memory")
+OUT_OF_MEMORY = re.compile(r"(?<!--)oom[-_ ]kill|OOM Killed|[Ee]xceeded (job |virtual )?memory limit|Out Of Memory")
 NODE_FAILURE = re.compile(r"DUE TO NODE FAILURE|UNCORRECTABLE MEMORY ERROR|Node failure on (\S+)")
 LOST_NODE = re.compile(r"^srun: error: Node failure on .*$", re.MULTILINE)
 CANCELLED = r"\*\*\* {} \S+ ON \S+ CANCELLED AT \S+( DUE to SIGNAL [^*]+)? \*\*\*"  # SLURM 25.05 added the signal
@@ -38,6 +39,8 @@ MAY_REQUEUE = re.compile(f"{NODE_FAILURE.pattern}|DUE TO PREEMPTION|DUE TO JOB R
 DAEMON = re.compile(r"^(?:slurmstepd\S*:|\[[^\]\n]*\]) (?=(?:error|fatal): )", re.MULTILINE)
 ERROR = re.compile(r"^(srun|slurmstepd): (?:error|fatal): (?!\*\*\*)(.+)$", re.MULTILINE)
 TASK_LINE = re.compile(r"^(?!srun: |slurmstepd: error: \*\*\*|submitit |distsgd: ).*\S.*$", re.MULTILINE)
+START_FAILURE = re.compile("execve|prolog", re.IGNORECASE)
+FROM_OUTSIDE = re.compile(f"CANCELLED AT|{NODE_FAILURE.pattern}")
 LAST_LINES = 5
 
 
@@ -60,6 +63,8 @@ def verdict(folder: Path, log: Path, job: str, states: set[str], since: float) -
     """
     run, outputs = RunFolder(folder), _last_attempt(log, job, since)
     text, reports = "\n".join(outputs.values()), failures.reports(run.log_folder, since)
+    if not NOT_REQUEUED.search(text) and (first := _first_cause(run, outputs, states, reports)):
+        return "failed", first
     if "NODE_FAIL" in states or NODE_FAILURE.search(text):
         nodes = sorted({node.rstrip(",.") for node in NODE_FAILURE.findall(text) if node})
         return "interrupted", Failure(f"node failure: {', '.join(nodes) or 'a node'} of job {job} went down")
@@ -69,7 +74,7 @@ def verdict(folder: Path, log: Path, job: str, states: set[str], since: float) -
         return "interrupted", Failure(f"node failure: a node of job {job} did not boot")
     if refused := NOT_REQUEUED.search(text):
         return "interrupted", Failure(not_again(job, refused[1]))
-    if (causes := failures.causes(reports)) and not _began_with_a_kill(outputs):
+    if causes := failures.causes(reports):
         return "failed", failures.raised(causes[0])
     if "TIMEOUT" in states or "DUE TO TIME LIMIT" in text:
         return "interrupted", Failure(f"time limit: job {job} ran out of time")
@@ -90,12 +95,45 @@ def verdict(folder: Path, log: Path, job: str, states: set[str], since: float) -
         return "failed", failures.raised(reports[0])
     if "COMPLETED" in states:
         return "failed", Failure(failures.NO_SUMMARY)
-    return "failed", _unexplained(job, ERROR.search(text), text)
+    return "failed", _unexplained(job, _telling_error(text), text)
+
+
+def _first_cause(run: RunFolder, outputs: dict[int, str], states: set[str], reports: list[Row]) -> Failure | None:
+    """Return a failure that came before the clean-up and before SLURM ended the job. Nothing later has caused it."""
+    early = _failed_before_clean_up({0: FROM_OUTSIDE.split(outputs.get(0, ""))[0]})
+    if not early or GOES_ON.search(outputs[0]) or early[0][2].startswith("Terminated"):
+        return None
+    (node, tasks, how), text = early[0], "\n".join(outputs.values())
+    is_kill = how.startswith(("Killed", "Out Of Memory"))
+    if is_kill and ("OUT_OF_MEMORY" in states or OUT_OF_MEMORY.search(text)):
+        return _out_of_memory(run, outputs, text)
+    task = expand_ranges(tasks)[0]
+    rank = rank_of(task, _readable_config(run))
+    if is_kill or not (EXIT_CODE.match(how) or any(report["rank"] == rank for report in reports)):
+        return _died(run, task, rank, how, node)
+    # The other ranks notice a lost node before SLURM does, so their failure to communicate proves nothing.
+    causes = failures.causes(reports)
+    return failures.raised(causes[0]) if causes and not failures.COMMUNICATION.search(causes[0]["error"]) else None
+
+
+def _is_aside(line: str) -> bool:
+    """The daemon also reports harmless errors, about TMPDIR or cgroups. They count only if nothing else was said."""
+    return line.startswith("slurmstepd: ") and not START_FAILURE.search(line)
+
+
+def _telling_error(text: str) -> re.Match[str] | None:
+    errors = [*ERROR.finditer(text)]
+    telling = [error for error in errors if not _is_aside(error[0])]
+    return next(iter(telling or (errors if all(map(_is_aside, TASK_LINE.findall(text))) else [])), None)
+
+
+def _telling(lines: list[str]) -> list[str]:
+    return [line for line in lines if not _is_aside(line)] or lines
 
 
 def _unexplained(job: str, error: re.Match[str] | None, text: str) -> Failure:
     """Quote SLURM's `error` about a job in which no task has failed, or else the last words of the batch script."""
-    why = f"with: {own[-1].strip()}" if (own := TASK_LINE.findall(text)) else "for an unknown reason"
+    why = f"with: {own[-1].strip()}" if (own := _telling(TASK_LINE.findall(text))) else "for an unknown reason"
     why = f"and {error[1]} says: {error[2]}" if error else why
     lines = [line for line in text.splitlines() if line.strip()][-LAST_LINES:]
     return Failure("\n".join([f"job {job} ended {why} (see experiments logs --submission)", *lines]))
@@ -132,18 +170,12 @@ def _failed_before_clean_up(outputs: dict[int, str]) -> list[tuple[str, str, str
     return TASKS.findall(CLEAN_UP.split(outputs.get(0, ""), maxsplit=1)[0])
 
 
-def _began_with_a_kill(outputs: dict[int, str]) -> bool:
-    """Return whether the first task to end was killed from outside. No other rank's exception can have caused that."""
-    first = [how for _, _, how in _failed_before_clean_up(outputs)][:1]
-    return any(how.startswith(("Killed", "Out Of Memory")) for how in first) and not GOES_ON.search(outputs[0])
-
-
 def _last_words(output: str) -> list[str]:
-    """Return a task's last lines. They include the daemon's, which tells why it could not start Python."""
+    """Return a task's last lines. They include the daemon's if it tells why it could not start Python."""
     lines = TASK_LINE.findall(CLEAN_UP.split(output)[0]) or TASK_LINE.findall(output)
     if "Traceback (most recent call last)" in output:
         lines = [line for line in TASK_LINE.findall(output) if not line.startswith("slurmstepd: ")]
-    return lines[-failures.LAST_LINES :]
+    return _telling(lines)[-failures.LAST_LINES :]
 
 
 def _first_task(run: RunFolder, outputs: dict[int, str], disconnected: set[int]) -> Failure | None:
@@ -154,15 +186,19 @@ def _first_task(run: RunFolder, outputs: dict[int, str], disconnected: set[int])
             rank = rank_of(task, config)
             if rank in disconnected or how.startswith("Terminated"):
                 continue
-            who = f"task {task}" if rank is None else f"rank {rank}"
             if code := EXIT_CODE.match(how):  # errors during start-up are in the task's output, not in the rank's log
                 lines = _last_words(outputs.get(task, ""))
+                who = f"task {task}" if rank is None else f"rank {rank}"
                 why = f": {lines[-1].strip()}" if lines else ", without an exception"
                 return Failure("\n".join([f"{who} ended with exit code {code[1]}{why}", *lines]), rank)
-            died = next((words for name, words in SIGNALS.items() if how.startswith(name)), f"died: {how}")
-            died += f", on node {node}"
-            return Failure(f"{who} {died}") if rank is None else failures.killed(run.log_folder, rank, died)
+            return _died(run, task, rank, how, node)
     return None
+
+
+def _died(run: RunFolder, task: int, rank: int | None, how: str, node: str) -> Failure:
+    died = next((words for name, words in SIGNALS.items() if how.startswith(name)), f"died: {how}")
+    died += f", on node {node}"
+    return Failure(f"task {task} {died}") if rank is None else failures.killed(run.log_folder, rank, died)
 
 
 def _out_of_memory(run: RunFolder, outputs: dict[int, str], text: str) -> Failure:

@@ -17,6 +17,9 @@ LOST_CONNECTION = re.compile(
     "(closed|reset) by peer|[Bb]roken pipe|Socket closed|peer closed the connection|Connection was likely closed"
     "|The client socket has|[Gg]loo.*Connection refused|remote (process exit|error detected)|communicator was aborted"
 )
+OF_TORCH = re.compile(r"[\w.]*\b(RuntimeError|Dist\w*Error)\b")  # the types in which torch's distributed code says so
+COMMUNICATION = re.compile(r"Dist\w*Error|NCCL|[Gg]loo|Timed out waiting")
+NATIVE_EXCEPTION = re.compile(r"^ +what\(\): +(.+)$", re.MULTILINE)  # C++ prints this before it aborts
 
 
 class Failure(NamedTuple):
@@ -39,7 +42,14 @@ def reports(log: Path, since: float = 0.0) -> list[Row]:
 
 
 def causes(found: list[Row]) -> list[Row]:
-    return [report for report in found if not LOST_CONNECTION.search(report["error"])]
+    return [report for report in found if not _has_lost_a_rank(report)]
+
+
+def _has_lost_a_rank(report: Row) -> bool:
+    """A report without a traceback is a message of ours, which may quote torch."""
+    return bool(
+        LOST_CONNECTION.search(report["error"]) and (OF_TORCH.match(report["error"]) or not report["traceback"])
+    )
 
 
 def raised(report: Row) -> Failure:
@@ -52,8 +62,10 @@ def raised(report: Row) -> Failure:
 def killed(log: Path, rank: int, how: str) -> Failure:
     """Describe a rank that was killed, with the last lines of its log."""
     path = log / f"rank-{rank:05d}.log"  # missing if the process never started
-    lines = path.read_text(encoding="utf-8", errors="replace").splitlines()[-LAST_LINES:] if path.exists() else []
-    return Failure("\n".join([f"rank {rank} {how}", *lines]), rank)
+    text = path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
+    if re.search("Aborted|SIGABRT", how) and (thrown := NATIVE_EXCEPTION.findall(text)):
+        how += f", after {thrown[-1]}"
+    return Failure("\n".join([f"rank {rank} {how}", *text.splitlines()[-LAST_LINES:]]), rank)
 
 
 def first_failure(log: Path, rank: int, exit_code: int, among: Container[int] | None = None) -> Failure:

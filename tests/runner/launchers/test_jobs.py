@@ -258,7 +258,7 @@ def test_only_the_last_life_of_a_requeued_job_counts(tmp_path: Path) -> None:
     assert judge(folder) == ("failed", "rank 3 was killed by SIGKILL, on node n2")
     step = NODE_FAILURE.splitlines(keepends=True)[0].replace("JOB 4", "STEP 4.0")
     say(tmp_path, BY_NODE + step, task=2)  # in this file, only timestamps separate the attempts
-    assert judge(folder)[1] == "node failure: a node of job 4 went down"
+    assert "ran out of memory" in judge(folder)[1]
     assert judge(folder, since=2e10) == ("failed", "rank 3 was killed by SIGKILL, on node n2")
 
 
@@ -350,3 +350,59 @@ def test_a_submitted_run_needs_no_launcher(tmp_path: Path) -> None:
     assert [run.status for run in find_runs(tmp_path)] == ["running"]
     (folder / "job.json").unlink()
     assert [run.status for run in find_runs(tmp_path)] == ["interrupted"]
+
+
+def ended(task: int, how: str) -> str:
+    return f"srun: error: n1: task {task}: {how}\nsrun: Terminating StepId=4.0\n"
+
+
+EXIT, SEGFAULT = "Exited with exit code 1", ended(0, "Segmentation fault (core dumped)")
+TMPDIR = "slurmstepd: error: Setting TMPDIR to /tmp\n"
+CGROUP = "slurmstepd: error: Unable to remove /sys/fs/cgroup/x: Device or resource busy\n"
+NCCL = "DistBackendError: NCCL error: ncclSystemError: Connect to 10.0.0.1<4000> failed"
+EXPIRED = """\
+srun: error: Task launch for 36.0 failed on node cn131: Job credential expired
+srun: error: Application launch failed: Job credential expired
+srun: Job step aborted: Waiting up to 32 seconds for job step to finish.
+srun: error: Timed out waiting for job step to complete
+"""
+OOM_KILL = "slurmstepd-gpu20-15: error: Detected 1 oom-kill event(s) in StepId=9411285.0.\n"
+LOADER = "RuntimeError: DataLoader worker (pid 7) is killed by signal: Killed."
+TIMED_OUT = "RuntimeError: Timed out waiting 1800000ms for recv operation to complete"
+
+
+@pytest.mark.parametrize(
+    ("text", "errors", "cause"),
+    [
+        (TMPDIR + "line 20: conda: command not found\n", {}, "conda: command not found"),
+        (TMPDIR + SRUN, {}, "Invalid MPI type"),
+        (TMPDIR, {}, "Setting TMPDIR"),
+        ("python: No module named submitit\n" + CGROUP + ended(0, EXIT), {}, "No module named submitit"),
+        (SEGFAULT, {1: NCCL}, "rank 0 died of a segmentation fault"),
+        (ended(0, "Bus error"), {1: NCCL}, "rank 0 died: Bus error"),
+        (ended(0, "Aborted"), {0: FULL}, FULL),
+        (SEGFAULT + TIME_LIMIT, {}, "rank 0 died of a segmentation fault"),
+        ("consider --oom-kill-step\n" + SEGFAULT, {}, "rank 0 died of a segmentation fault"),
+        (ended(1, EXIT) + NODE_FAILURE, {1: "OutOfMemoryError: CUDA out of memory"}, "CUDA out of memory"),
+        (ended(1, EXIT) + NODE_FAILURE, {1: LOST}, "node failure"),
+        (ended(1, EXIT) + NODE_FAILURE, {1: NCCL}, "node failure"),
+        (ended(1, "Terminated") + PREEMPTION, {}, "preempted"),
+        (ended(1, EXIT), {1: "ConnectionResetError: Connection reset by peer", 0: TIMED_OUT}, "rank 1: Connection"),
+        (EXPIRED, {}, "cn131: Job credential expired"),  # ai4d-iasc/trixie#58
+        (OOM_KILL + ended(0, "Out Of Memory"), {0: LOADER}, "rank 0 ran out of memory"),  # ZwwWayne/K-Net#30
+    ],
+)
+def test_the_first_cause_is_named(tmp_path, text, errors, cause):
+    folder = submitted(tmp_path)
+    say(tmp_path, BEGINS + text)
+    for order, (rank, error) in enumerate(errors.items()):
+        report(folder, rank, error, when=50.0 + order)
+    assert cause in judge(folder)[1]
+
+
+def test_an_exception_in_native_code_is_quoted_from_the_log(tmp_path):  # pytorch/pytorch#15592
+    folder, what = submitted(tmp_path), "[gloo/transport/tcp/pair.cc:724] connect [127.0.1.1]:3210: Connection refused"
+    say(tmp_path, BEGINS + ended(2, "Aborted (core dumped)"))
+    log = f"terminate called after throwing an instance of 'gloo::IoException'\n  what():  {what}\n"
+    RunFolder(folder).log_file(2).write_text(log + "Fatal Python error: Aborted\n" + "  File x.py\n" * 30)
+    assert what in judge(folder)[1]
