@@ -27,6 +27,7 @@ class StoredCheckpoints:
 
         from distsgd.core.elastic.packing import packed
         from distsgd.core.elastic.stored_states import write_state
+        from distsgd.runner.runs.shared_tensors import with_whole_memory
 
         if (step := max(checkpoints.steps(self.folder), default=0)) <= self._uploaded:
             return
@@ -34,7 +35,7 @@ class StoredCheckpoints:
             files = {rank: checkpoints.file_of(self.folder, step, rank) for rank in self.ranks}
             states = {rank: torch.load(file, "cpu", weights_only=True, mmap=True) for rank, file in files.items()}
             for rank, state in states.items():
-                write_state(self.store, self._key(step, rank), packed(state))
+                write_state(self.store, self._key(step, rank), packed(with_whole_memory(state)))
             for old in outdated(stored, [*stored, step], checkpoints.KEPT):
                 for rank in self.ranks:
                     delete_blob(self.store, self._key(old, rank))

@@ -30,7 +30,7 @@ def without_copies(content: Content, rank: int, gather: Gather) -> Content:
     keepers: dict[str, int] = {}
     for other, theirs in sorted(gather(hashes).items()):
         keepers = dict.fromkeys(theirs, other) | keepers
-    kept, elsewhere, empty = {}, [], {}
+    kept, elsewhere, empty = {}, [], dict[int, Tensor]()
     for name, views in zip(hashes, groups, strict=True):
         if keepers.get(name, rank) == rank and name not in kept:
             kept[name] = views[0]
@@ -53,6 +53,20 @@ def restore(content: Content, mapped: Callable[[int], Content]) -> None:
         storage = memory.to(places[0][0].device).untyped_storage()
         for x, offset, shape, strides in places:
             x.set_(storage, offset, shape, strides)
+
+
+def with_whole_memory(content: Content) -> Content:
+    """Return a loaded file in a form that survives a copy of each tensor's elements, without the memory around them."""
+    if "kept" not in content:
+        return content
+    return content | {"kept": {name: _whole(x) for name, x in content["kept"].items()}}
+
+
+def _whole(x: Tensor) -> Tensor:
+    """Return a view of all the memory of x. That is x itself if possible, so that it is copied only once."""
+    length = x.untyped_storage().nbytes() // x.element_size()
+    is_whole = x.numel() == length and x.stride() == torch.empty_like(x, device="meta").stride()
+    return x if is_whole else x.as_strided((length,), (1,), 0)
 
 
 def _is_worth_sharing(x: object) -> bool:

@@ -5,7 +5,9 @@ import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
+from distsgd.core.meeting.places import store_at
 from distsgd.runner.errors import RunFailedError
+from distsgd.runner.launchers.stored_checkpoints import StoredCheckpoints
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.shared_tensors import without_copies
 
@@ -80,3 +82,13 @@ def test_damage_in_the_other_file_is_refused(tmp_path, damage):
     path.unlink() if damage == "missing" else path.write_bytes(contents[damage])
     with pytest.raises(RunFailedError, match="rerun=true"):
         checkpoints.load(tmp_path, 1, 1, CPU)
+
+
+@pytest.mark.parametrize("view", VIEWS.values(), ids=VIEWS)
+def test_views_survive_a_trip_through_a_bucket(tmp_path, view):
+    here, there, store = tmp_path / "here/run", tmp_path / "there/run", store_at(tmp_path / "bucket", "x")
+    save(here, [{"x": view(vector(0))}, {"x": view(vector(0))}])
+    checkpoints.complete(here, 1)
+    StoredCheckpoints(store, here, [0, 1]).upload()
+    StoredCheckpoints(store, there, [0, 1]).download(1)
+    assert all(torch.equal(checkpoints.load(there, 1, rank, CPU)["x"], view(vector(0))) for rank in (0, 1))
