@@ -1,32 +1,63 @@
 """Checks that torch can compute on a GPU, and copies to it without making the host wait."""
 
+import platform
 import re
 
 import torch
 from torch import Tensor
 
-OLDER_BUILD = "pip install --force-reinstall torch torchvision --index-url https://download.pytorch.org/whl/cu126"
-OLDEST = (5, 0)  # the compute capability with which that build begins
+INSTALL = "pip install --force-reinstall torch torchvision --index-url https://download.pytorch.org/whl/cu"
+OLDER_BUILD = f"{INSTALL}126"
+# An older torch lacks its own tables of these two. A compute capability of 8.7 is written as 87.
+JETSONS = {53, 62, 72, 87, 101}
+BUILDS = {
+    "12.6": {"x86_64": {50, 60, 70, 75, 80, 86, 90}, "aarch64": {80, 90}},
+    "13.0": {"x86_64": {75, 80, 86, 90, 100, 120}, "aarch64": {80, 90, 100, 110, 120}},
+}
 
 
 def without_kernels(gpu: int) -> tuple[str, str] | None:
     """Return the problem and its remedy, if this torch has no kernels for a GPU."""
-    builds = re.findall(r"\b(sm|compute)_(\d+)(\d)(a?)", " ".join(torch.cuda.get_arch_list()))
-    if not builds:  # AMD's GPUs have other names
+    names = " ".join(torch.cuda.get_arch_list())
+    if "gfx" in names:
+        return _without_amd_kernels(gpu, names)
+    if not (kernels := re.findall(r"\b(sm|compute)_(\d+)(a?)", names)):
         return None
-    has, built = torch.cuda.get_device_capability(gpu), []
-    for kind, major, minor, only in builds:
-        built.append(made_for := (int(major), int(minor)))
-        # A binary runs on later GPUs of its generation, and the driver compiles `compute` code for all later ones.
-        if has == made_for or (has > made_for and not only and (kind == "compute" or has[0] == made_for[0])):
+    major, minor = torch.cuda.get_device_capability(gpu)
+    has = 10 * major + minor
+    for kind, number, only in kernels:
+        # The driver compiles `compute` code for all later GPUs.
+        fits = has >= int(number) if kind == "compute" else _runs(int(number), has, torch.version.cuda)
+        if has == int(number) or (fits and not only):
             return None
-    problem = f"torch {torch.__version__} has no kernels for {torch.cuda.get_device_name(gpu)}"
-    problem += f" (compute capability {has[0]}.{has[1]})"
-    if has < OLDEST:
-        return problem, "no build of it has any; use other GPUs, or device=cpu"
-    if has < min(built):
-        return problem, f"install the build for CUDA 12.6: {OLDER_BUILD}"
-    return problem, "install the newest build, for CUDA 13: pip install -U --force-reinstall torch torchvision"
+    problem = f"{_problem(gpu)} (compute capability {major}.{minor})"
+    host = "aarch64" if platform.machine() == "aarch64" else "x86_64"
+    for cuda, built in getattr(torch.cuda, "PYTORCH_RELEASES_CODE_CC", BUILDS).items():
+        for_host = built.get(host, ()) if isinstance(built, dict) else built  # at first the table had no hosts
+        if any(_runs(made_for, has, cuda) for made_for in for_host):
+            return problem, f"install the build for CUDA {cuda}: {INSTALL}{cuda.replace('.', '')}"
+    return problem, "no published build of it has any; use other GPUs, a torch that is built for these, or device=cpu"
+
+
+def _runs(made_for: int, has: int, cuda: str | None) -> bool:
+    """A binary runs on later GPUs of its generation, but on Jetsons only since CUDA 13.2."""
+    table = getattr(torch.cuda, "DEVICE_REQUIREMENT", {})
+    if cuda and tuple(map(int, cuda.split("."))) >= (13, 2):
+        table = getattr(torch.cuda, "DEVICE_REQUIREMENT_POST_JETSON_SBSA_UNIFICATION", table)
+    if made_for in table:
+        return has in table[made_for]
+    return has == made_for or (has > made_for and has // 10 == made_for // 10 and not {has, made_for} & JETSONS)
+
+
+def _without_amd_kernels(gpu: int, names: str) -> tuple[str, str] | None:
+    has = torch.cuda.get_device_properties(gpu).gcnArchName.partition(":")[0]  # as in gfx90a:sramecc+:xnack-
+    if has in re.findall(r"gfx\w+", names) or "generic" in names:  # generic kernels serve whole families
+        return None
+    return f"{_problem(gpu)} ({has})", f"install a ROCm build of torch for {has}, or use other GPUs, or device=cpu"
+
+
+def _problem(gpu: int) -> str:
+    return f"torch {torch.__version__} has no kernels for {torch.cuda.get_device_name(gpu)}"
 
 
 def on_device(x: Tensor, device: torch.device) -> Tensor:

@@ -5,11 +5,13 @@ import socket
 import stat
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from distsgd.runner.commands import doctor, surroundings
 from distsgd.runner.commands.findings import Finding
+from distsgd.runner.machine.devices import without_kernels
 
 
 @pytest.fixture
@@ -150,6 +152,8 @@ CUDA_12_6 = ["sm_50", "sm_60", "sm_70", "sm_75", "sm_80", "sm_86", "sm_90"]
         (["sm_90", "compute_90"], [(12, 0)], None),
         (["sm_100a"], [(10, 3)], "CUDA 13"),
         (["gfx90a", "gfx942"], [(9, 0)], None),
+        (["gfx942"], [(9, 0)], "ROCm build of torch for gfx90a"),
+        (["sm_80", "sm_90"], [(8, 7)], "build"),
     ],
 )
 def test_a_gpu_is_approved_only_if_torch_has_kernels_for_it(kernels, cards, remedy, monkeypatch):
@@ -157,7 +161,18 @@ def test_a_gpu_is_approved_only_if_torch_has_kernels_for_it(kernels, cards, reme
     monkeypatch.setattr("torch.cuda.get_device_capability", cards.__getitem__)
     monkeypatch.setattr("torch.cuda.get_device_name", "card {}".format)
     monkeypatch.setattr("torch.cuda.get_arch_list", lambda: kernels)
+    monkeypatch.setattr("torch.cuda.get_device_properties", lambda _: SimpleNamespace(gcnArchName="gfx90a:xnack-"))
+    monkeypatch.setattr("torch.version.cuda", "12.6")
+    monkeypatch.setattr("platform.machine", lambda: "x86_64")
     monkeypatch.setattr("torch.distributed.is_nccl_available", lambda: False)
     [finding] = [each for each in doctor.torch() if each.what.startswith("GPUs")]
     assert finding.level == ("failed" if remedy else "ok")
     assert (remedy or "card 0") in " ".join(finding.lines())
+
+
+def test_no_build_is_named_that_has_no_kernels_either(monkeypatch):
+    monkeypatch.setattr("platform.machine", lambda: "aarch64")
+    monkeypatch.setattr("torch.cuda.get_device_capability", lambda _: (7, 5))
+    monkeypatch.setattr("torch.cuda.get_device_name", lambda _: "T4G")
+    monkeypatch.setattr("torch.cuda.get_arch_list", lambda: ["sm_80", "sm_90"])
+    assert without_kernels(0)[1].startswith("no published build")
