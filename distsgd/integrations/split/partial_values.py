@@ -157,9 +157,12 @@ class _Flow:
         elif isinstance(value, ast.Name | ast.Attribute) and (name := ast.unparse(value)) in self._covers:
             yield name, self._covers[name]
         else:
+            covers = self._covers
             own = {name for each in getattr(value, "generators", ()) for name in _names_in(each.target)}
-            pairs = (pair for each in ast.iter_child_nodes(value) for pair in self._mentioned(each))
-            yield from (pair for pair in pairs if pair[0] not in own)
+            self._covers = {name: each for name, each in covers.items() if name not in own}
+            pairs = [pair for each in ast.iter_child_nodes(value) for pair in self._mentioned(each)]
+            self._covers = covers
+            yield from pairs
 
 
 def _in_order(body: Sequence[ast.AST], is_conditional: bool = False) -> Iterator[tuple[ast.stmt, bool]]:
