@@ -37,7 +37,12 @@ LIBRARY = {  # the packages of distsgd/ that work without the runner, and what e
     "cli": ("core", "own_loop", "entry_points"),
     "integrations": ("core", "own_loop", "split_batch", "participant", "transformers", "accelerate", "lightning"),
 }
-ON_DEMAND = {"tls.py": "cryptography", "bucket.py": "obstore", "graph_files.py": "networkx"}
+ON_DEMAND = {
+    "text.py": "charset_normalizer",
+    "tls.py": "cryptography",
+    "bucket.py": "obstore",
+    "graph_files.py": "networkx",
+}
 """The one file of the library that may import each."""
 FLOORS = {*MAY_IMPORT, "tests", "harness"}
 ROOMS = {  # the packages of runner/ and those that each may import; all may import runner/*.py

@@ -107,7 +107,7 @@ def parquet_file(path: Path, data: bytes) -> Iterator[Any]:
 
 def text_in(path: Path, data: bytes) -> str:
     try:
-        return decoded(data, path, nearly=True)
+        return decoded(data, path)
     except ConfigError as error:
         raise DataError("dataset.root", ..., str(error)) from error
 

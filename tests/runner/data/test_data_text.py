@@ -42,7 +42,6 @@ SAVED = {
     "windows.txt": STORY.replace("\n", "\r\n").encode("utf-8-sig"),
     "old_mac.txt": STORY.replace("\n", "\r").encode(),
     "notepad.txt": STORY.encode("utf-16"),
-    "no_mark.txt": STORY.encode("utf-16-le"),
     "western.txt": STORY.encode("cp1252"),
     "packed.txt.gz": gzip.compress(STORY.encode()),
     "packed.dict.dz": gzip.compress(STORY.encode()),
@@ -62,19 +61,6 @@ SAVED = {
 def test_a_text_is_the_same_however_it_was_saved(name, tmp_path):
     (tmp_path / name).write_bytes(SAVED[name])
     assert [*documents(tmp_path / name)] == [STORY]
-
-
-def test_a_few_damaged_bytes_do_not_change_the_rest(tmp_path):
-    whole, path = STORY.encode(), tmp_path / "book.txt"
-    path.write_bytes(whole + "“".encode()[:2])  # as head -c leaves it
-    assert [*documents(path)] == [STORY]
-    path.write_bytes(whole + b"Tom\x92s caf\xe9.")
-    assert [*documents(path)] == [STORY + "Tom’s café."]
-    path.write_bytes(b"plain " * 400_000 + b"haven\xb9t")  # as in Debian's dict-gcide
-    assert [*documents(path)] == ["plain " * 400_000 + "haven¹t"]
-    path.write_bytes("Příklad: Dvořák".encode("cp1250"))
-    with refused("dataset.root", mentions=("book.txt:1", "UTF-8"), kind=DataError):
-        [*documents(path)]
 
 
 def test_a_line_of_any_length(tmp_path):
