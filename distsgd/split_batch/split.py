@@ -199,6 +199,7 @@ class Split:
             "random": self._random.state_dict(),
             "saved_s": self._savings.saved_s,
             "losses": self._past.losses(),
+            "why_alone": self.options.why_alone,
         }
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
@@ -207,7 +208,9 @@ class Split:
         self.dealer.agreed = Agreed.of(copy.deepcopy(state["agreed"]) | void)
         self._random.load_state_dict(state["random"])
         self._savings.continue_from(state["saved_s"])
-        if self.has_left and not self._loop.has_begun:
+        if not self.has_left:
+            self.keep_alone(state.get("why_alone", ""))
+        elif not self._loop.has_begun:
             self._past.continue_from([*state.get("losses", ())])
 
     # -- before a step -------------------------------------------------------------------------------------------------

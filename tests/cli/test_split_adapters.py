@@ -17,6 +17,8 @@ from joined_machines import DISTSGD, SCRIPTS, TORCHRUN, script
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 SPLIT = "--machines", "1", "--batch", "split"
 EXACT = *SPLIT, "--method", "allreduce"
+AUTO = *SPLIT, "--method", "auto"
+ANYWAY = *EXACT, "--set", "cut=true"  # even if that is not exact
 ADAPTERS = {
     "trainer": ("trainer", {}),
     "trl": ("trainer", {"trl": True}),
@@ -135,7 +137,7 @@ def test_three_processes_beside_one(machines, adapter):
 @pytest.mark.parametrize("adapter", FRAMEWORKS)
 def test_in_batch_negatives_get_whole_steps(machines, adapter):
     words = command(adapter, batch=6, accumulation=1, own_model=True, is_contrastive=True, samples=72)
-    pair = [machines.join(words, *SPLIT, "--machines", "2", SAMPLE_S="0.08") for _ in range(2)]
+    pair = [machines.join(words, *AUTO, "--machines", "2", SAMPLE_S="0.08") for _ in range(2)]
     assert_one_model(machines, *pair)
     assert all("keeps each batch whole" in each.output and "WHOLE STEPS" in each.output for each in pair)
     assert {len(batch) for each in pair for batch in each.batches} == {6}
@@ -229,14 +231,14 @@ def test_a_second_and_plain_backward_is_weighted_too(machines):
 
 def test_a_script_may_drop_a_batch(machines):
     words = command("accelerate", drops_some=True)
-    pair = [machines.join(words, *EXACT, "--machines", "2", "--set", "quotas=[1,1]") for _ in range(2)]
+    pair = [machines.join(words, *ANYWAY, "--machines", "2", "--set", "quotas=[1,1]") for _ in range(2)]
     assert machines.one_result(*pair)["step"] == 21
     assert "starts again" not in machines.outputs
 
 
 def test_a_batch_that_is_skipped_before_the_end_of_its_step_is_named_once(machines):
     words = command("accelerate", skips_early=True)
-    pair = [machines.join(words, *EXACT, "--machines", "2", "--set", "quotas=[3,1]") for _ in range(2)]
+    pair = [machines.join(words, *ANYWAY, "--machines", "2", "--set", "quotas=[3,1]") for _ in range(2)]
     machines.one_result(*pair)
     assert pair[0].output.count("has skipped its part of a batch") == 1, machines.outputs
     assert all("the training is not exact" in each.output for each in pair), machines.outputs
@@ -246,7 +248,7 @@ def test_a_batch_that_is_skipped_before_the_end_of_its_step_is_named_once(machin
     ("habit", "warnings"), [({"skips_block": 1}, 1), ({"skips_block": 3}, 1), ({"skips_early": True}, 0)]
 )
 def test_one_machine_names_a_skip_only_if_it_regroups_the_batches(machines, habit, warnings):
-    machine = machines.join(command("accelerate", **habit), *EXACT, "--machines", "1")
+    machine = machines.join(command("accelerate", **habit), *ANYWAY, "--machines", "1")
     assert machines.ends(machine) == [0], machines.outputs
     assert machine.output.count("has skipped its part of a batch") == warnings, machines.outputs
     assert machine.output.count("the training is not exact") == warnings, machines.outputs
@@ -255,15 +257,23 @@ def test_one_machine_names_a_skip_only_if_it_regroups_the_batches(machines, habi
 @pytest.mark.parametrize(("clears", "warnings"), [("before the block", 0), ("in the block", 1)])
 def test_a_script_that_clears_its_accumulated_gradients_is_warned_once(machines, clears, warnings):
     words = command("accelerate", clears=clears)
-    pair = [machines.join(words, *EXACT, "--machines", "2", "--set", "quotas=[1,1]") for _ in range(2)]
+    pair = [machines.join(words, *ANYWAY, "--machines", "2", "--set", "quotas=[1,1]") for _ in range(2)]
     machines.one_result(*pair)
     for each in pair:
         assert each.output.count("Move zero_grad() after step()") == warnings, machines.outputs
         assert each.output.count("the training is not exact") == warnings, machines.outputs
 
 
+@pytest.mark.parametrize("habit", [{"skips_block": 1}, {"clears": "in the block"}, {"drops_some": True}], ids=str)
+def test_by_default_such_habits_keep_the_scripts_own_result(machines, habit):
+    words = command("accelerate", **habit)
+    expected = alone(machines, words)
+    first, _ = (machines.join(words, *SPLIT, "--machines", "2", "--set", "quotas=[1,1]") for _ in range(2))
+    assert_own_result(machines, expected, first)
+
+
 def test_two_accumulate_blocks_for_one_batch_are_refused(machines):
-    machine = machines.join(command("accelerate", has_two_blocks=True), *SPLIT)
+    machine = machines.join(command("accelerate", has_two_blocks=True), *AUTO)
     assert machines.ends(machine) == [2], machines.outputs
     assert "enter it once for each" in machine.output
 
@@ -282,7 +292,7 @@ def test_a_schedule_that_counts_batches_refuses_only_the_added_machine(machines)
 def test_a_script_that_takes_a_steps_batches_first_refuses_only_the_added_machine(machines):
     words = command("by_hand", gathers=True, samples=72)
     expected = alone(machines, words)
-    first, second = (machines.join(words, *EXACT, "--machines", "2", "--set", "quotas=[1,1]") for _ in range(2))
+    first, second = (machines.join(words, *ANYWAY, "--machines", "2", "--set", "quotas=[1,1]") for _ in range(2))
     assert machines.ends(first, second) == [0, 2], machines.outputs
     assert "take each batch just before" in second.output
     assert "has skipped" not in first.output
@@ -291,7 +301,7 @@ def test_a_script_that_takes_a_steps_batches_first_refuses_only_the_added_machin
 
 def test_grpo_keeps_its_groups_on_one_machine(machines):
     words = command("trl", grpo=True, batch=2, accumulation=2, samples=8, epochs=2)
-    pair = [machines.join(words, *SPLIT, "--machines", "2", "--set", "quotas=[1,1]") for _ in range(2)]
+    pair = [machines.join(words, *AUTO, "--machines", "2", "--set", "quotas=[1,1]") for _ in range(2)]
     assert_one_model(machines, *pair)
     groups = [(each.folder / "groups").read_text().splitlines() for each in pair]
     assert all(groups)

@@ -154,7 +154,6 @@ def a_stop(job, machines):
     assert machines.ends(first) == [0]
     assert not (first.folder / "out/last.pt").exists()
     job.check(job.join(on=first), extra="checkpoint-")
-    assert ("FALSE VALUES: history\n" in first.output) == (job.adapter in ("pytorch", "accelerate"))
 
 
 def an_early_end(job, machines):

@@ -6,9 +6,10 @@ import textwrap
 import pytest
 
 SETUP = """
-import collections, time, torch
+import argparse, collections, time, torch
 from distsgd.integrations.split.partial_values import partial_values
 found = []
+args = argparse.Namespace(tracks=False)
 class Loss(float):
     backward = eval("lambda _: found.append(partial_values(2))")  # it has no source, so it is no part of the script
     item = float.conjugate
@@ -110,6 +111,8 @@ CASES = {  # a loop, its partial values, and those that follow from its loss
         for epoch in range(1):
             for x, y in loader:
                 loss = model(x)
+                if args.tracks and steps:
+                    total += loss.item()
                 if not loss:
                     raise SystemExit(loss)
                 if y.sum() > 9:

@@ -6,6 +6,7 @@ It follows the batch through the statements of the training loop, and of the fun
 import ast
 import re
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from enum import IntEnum
 from types import FrameType
 from typing import Any
@@ -15,6 +16,7 @@ from distsgd.core.variables import script_frames, variables
 from distsgd.split_batch.cutting.losses import tensors_in
 
 FAILS = re.compile(r"raise\b|(sys\.)?exit\([^0)]")
+SETTINGS = re.compile(r"args|opts?|config|cfg|[A-Z_]{2,}")
 COUNTS = {"range", "trange", "count"}
 
 
@@ -63,12 +65,12 @@ class _Flow:
         elif isinstance(block, ast.For):
             self._assign(block.target, self._of_items(block.iter, block.target))
         returned = Cover.ALL
-        for statement, is_conditional in _in_order(getattr(block, "body", [])):
+        for statement, is_conditional in _in_order(getattr(block, "body", []), self._values):
             self._take(statement, is_conditional)
             if isinstance(statement, ast.Return) and statement.value:
                 returned = max(returned, self._cover(statement.value))
         self._loss = self._loss or ""  # what follows the loop has other batches
-        for statement, _ in _in_order(getattr(blocks[1], "body", []) if blocks[1:] else []):
+        for statement, _ in _in_order(getattr(blocks[1], "body", []) if blocks[1:] else [], self._values):
             if statement.lineno > getattr(block, "end_lineno", 0):  # it may read the epoch's last batch
                 self._take(statement, is_conditional=False)
         self._returned = returned
@@ -165,19 +167,36 @@ class _Flow:
             yield from pairs
 
 
-def _in_order(body: Sequence[ast.AST], is_conditional: bool = False) -> Iterator[tuple[ast.stmt, bool]]:
+def _in_order(
+    body: Sequence[ast.AST], values: dict[str, Any], is_conditional: bool = False
+) -> Iterator[tuple[ast.stmt, bool]]:
     """Yield the simple statements, and the heads of loops and branches. Say of each whether it lies inside an `if`.
 
-    A branch that ends the script with an error is left out.
+    A branch that ends the script with an error is left out, and so is one that a setting switches off.
     """
     for node in body:
         if isinstance(node, ast.If) and not node.orelse and FAILS.match(ast.unparse(node.body[-1])):
+            continue
+        if isinstance(node, ast.If) and _is_switched_off(node.test, values):
+            yield from _in_order(node.orelse, values, is_conditional)
             continue
         inner = [each for each in ast.iter_child_nodes(node) if isinstance(each, ast.stmt | ast.ExceptHandler)]
         if isinstance(node, ast.stmt) and (not inner or isinstance(node, ast.For | ast.If)):
             yield node, is_conditional
         if not isinstance(node, ast.FunctionDef | ast.ClassDef):
-            yield from _in_order(inner, is_conditional or isinstance(node, ast.If))
+            yield from _in_order(inner, values, is_conditional or isinstance(node, ast.If))
+
+
+def _is_switched_off(test: ast.expr, values: dict[str, Any]) -> bool:
+    """Return whether a test such as `args.with_tracking` reads only settings, and is false."""
+    if isinstance(test, ast.BoolOp) and isinstance(test.op, ast.And):
+        return any(_is_switched_off(each, values) for each in test.values)
+    nodes = [*ast.walk(test)]
+    are_settings = all(SETTINGS.fullmatch(each.id) for each in nodes if isinstance(each, ast.Name))
+    with suppress(Exception):
+        is_pure = all(_called(each) == "get" for each in nodes if isinstance(each, ast.Call))
+        return are_settings and is_pure and not eval(ast.unparse(test), dict(values))
+    return False
 
 
 def _names_in(target: ast.expr) -> list[str]:

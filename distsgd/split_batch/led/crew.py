@@ -96,20 +96,22 @@ class Crew:
     def usable(self) -> list[CrewMember]:
         """Return those that may get samples, once they are on time."""
         doubts = self.dealer.agreed.checks.doubts
-        return [each for each in self._timed() if str(each.rank) not in doubts]
+        return [each for each in self._timed() if str(each.rank) not in doubts and not self.is_proving(each)]
 
     def _timed(self) -> list[CrewMember]:
         return [each for each in self.members.values() if self.may_work(each) and each.report and each.report.whole_s]
 
+    def is_proving(self, member: CrewMember) -> bool:
+        return member.rank == self.dealer.agreed.proofs.prover
+
     def may_work(self, member: CrewMember) -> bool:
-        is_proving = member.rank == self.dealer.agreed.proofs.prover
-        return not is_proving and self.accounts.may_work(member.rank, self.dealer.alone_s)
+        return self.accounts.may_work(member.rank, self.dealer.alone_s)
 
     def begin_checks(self) -> list[int]:
         """Return the ranks that must repeat this step's first pass."""
         doubts = self.dealer.agreed.checks.doubts
         due = [each for each in self.members.values() if str(each.rank) in doubts and each.checked_step is None]
-        due = [each for each in due if each.rank != self.dealer.agreed.proofs.prover]
+        due = [each for each in due if not self.is_proving(each)]
         for each in due:
             each.checked_step = self._worker.step
         return [each.rank for each in due]

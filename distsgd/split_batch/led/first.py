@@ -80,7 +80,7 @@ class FirstMachine:
         crew.update(known)
         team = self._membership.team or ()
         near = [each for each in crew.members.values() if each.peer.name in team or each.has_computed(step - 1)]
-        near = [each for each in near if crew.may_work(each)]
+        near = [each for each in near if crew.may_work(each) and not crew.is_proving(each)]
         self._membership.use_team(team[:1] or [self._membership.name], Patience())
         if self.dealer.alone_s and any(each.step < step for each in near):
             self._wait_for(near)
