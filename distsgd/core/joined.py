@@ -87,7 +87,7 @@ class Joined(NamedTuple):
     @property
     def wants_own_result(self) -> bool:
         """Whether the user has asked for nothing but the result of the script alone."""
-        return self.batch == SPLIT and (self.method or self.usual_method) == EXACT and not self.settings.get("cut")
+        return self.usual_method == EXACT and self.method in (None, EXACT) and not self.settings.get("cut")
 
     @property
     def may_train_alone(self) -> bool:

@@ -112,7 +112,7 @@ class Agreed:
     def of(cls, state: dict[str, Any]) -> "Agreed":
         agreed = cls(**state)
         agreed.deal = state["deal"] and Deal(tuple(map(Machine._make, state["deal"][0])), Step(*state["deal"][1]))
-        agreed.cutting = Cutting(*state["cutting"]) if "proofs" in state else Cutting()  # 9d4f8c29 has guessed it
+        agreed.cutting = Cutting(*state["cutting"])
         agreed.proofs = Proofs(**state.get("proofs", {}))
         agreed.debts = Debts(**state["debts"])
         agreed.balance = Balance(*state["balance"])
@@ -289,7 +289,6 @@ class Dealer:
         self.agreed.cutting = Cutting()
         self.agreed.is_forced = False
         self.agreed.proofs.prover = None
-        self.agreed.proofs.due_at = 0
 
     @property
     def _is_cutting_final(self) -> bool:
@@ -303,7 +302,8 @@ class Dealer:
         step = self.stepper.worker.step
         able = [each.rank for each in machines[1:] if each.batch_size >= 2 * self.options.grain and self.has_probes]
         proofs.prover = proofs.prover if proofs.prover in able else None
-        if self._is_cutting_final or proofs.prover is not None or step < proofs.due_at:
+        is_due = step >= proofs.due_at or agreed.cutting.loss == Loss.UNKNOWN
+        if self._is_cutting_final or proofs.prover is not None or not is_due:
             return
         if not self._wants_to_cut(machines):
             return

@@ -22,7 +22,7 @@ from distsgd.split_batch.batch_norm import BatchNorms
 from distsgd.split_batch.checks.past import Past
 from distsgd.split_batch.checks.probes import Probe
 from distsgd.split_batch.closing import Closer
-from distsgd.split_batch.cutting.proofs import Change
+from distsgd.split_batch.cutting.proofs import FIRST_PAUSE, Change
 from distsgd.split_batch.dealer import Agreed, Dealer
 from distsgd.split_batch.division import Division
 from distsgd.split_batch.exactness import Inexact
@@ -206,6 +206,9 @@ class Split:
         """The deal of a checkpoint is void."""
         void = {"deal": None, "is_led": False} if self.has_left else {}
         self.dealer.agreed = Agreed.of(copy.deepcopy(state["agreed"]) | void)
+        if "proofs" not in state["agreed"]:  # 9d4f8c29 has guessed its cutting. Other methods depend on their deals
+            self.dealer.agreed.cutting = Cutting() if self.insists else self.cutting
+            self.dealer.agreed.proofs.due_at = self._worker.step + FIRST_PAUSE
         self._random.load_state_dict(state["random"])
         self._savings.continue_from(state["saved_s"])
         if not self.has_left:

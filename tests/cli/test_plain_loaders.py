@@ -219,7 +219,7 @@ def test_under_a_growing_batch_equal_indices_are_found_in_spite_of_noise(machine
 
 def test_without_a_loader_equal_labels_are_named_in_spite_of_noise(machines):
     noisy = "for step in range(5): x, y, numbers = data[step:]; learn(x + torch.randn(4), y, numbers)"
-    pair = [machines.join(written(machines, "", noisy), *PAIR) for _ in range(2)]
+    pair = [machines.join(written(machines, "", noisy), *PAIR, "--set", "cut=true") for _ in range(2)]
     assert machines.ends(*pair) == [0, 0], machines.outputs
     assert "has the same labels in a step as on another machine" in pair[1].output
     assert all("because its batches could not be split" in each.output for each in pair)

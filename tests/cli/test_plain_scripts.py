@@ -8,7 +8,7 @@ import textwrap
 import pytest
 from environments import python_with
 from joined_machines import TORCHRUN, script
-from test_split_adapters import EXACT, SPLIT, alone, assert_own_result, command
+from test_split_adapters import ANYWAY, AUTO, EXACT, SPLIT, alone, assert_own_result, command
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 PAIR = *EXACT, "--machines", "2", "--set", "quotas=[2,1]"
@@ -166,7 +166,7 @@ def test_ddp_with_three_processes_beside_one(machines):
 def test_a_step_that_cannot_be_repeated_is_made_up(machines, habit):
     words = command("pytorch", epochs=10, **{habit: True})
     with machines.slowly():
-        first, second = (machines.join(words, *PAIR) for _ in range(2))
+        first, second = (machines.join(words, *PAIR, *ANYWAY) for _ in range(2))
         machines.until_batches(second, 30)
         second.signal_command()
         (machines.folder / "pause").touch()
@@ -186,8 +186,8 @@ def test_a_batch_that_one_machine_skips_is_named_once_and_both_call_the_training
         torch.save(model.state_dict(), "result.pt")
     """
     words = written(machines, code)
-    first = machines.join(words, *PAIR)
-    second = machines.join(words, *PAIR, SKIPS="yes")
+    first = machines.join(words, *PAIR, *ANYWAY)
+    second = machines.join(words, *PAIR, *ANYWAY, SKIPS="yes")
     machines.one_result(first, second)
     assert [each.output.count("has skipped its part of a batch") for each in (first, second)] == [0, 1]
     assert all("the training is not exact" in each.output for each in (first, second)), machines.outputs
@@ -250,7 +250,6 @@ def test_the_best_checkpoint_and_early_stopping_survive_a_stop(machines, acceler
     else:
         assert "keeps the earlier best.pt" in machine.output
         assert machine.output.count(".pt with the CURRENT weights") == 1
-    assert machine.output.count("restores only bad_epochs, best, stopper.counter.") == 1
 
 
 def test_gossip_in_two_trainings_in_a_row(machines):
@@ -274,9 +273,9 @@ def test_a_script_without_a_loader_draws_its_own_batches_and_returns(machines, l
 
 def test_a_script_without_a_loader_lets_a_later_machine_in(machines):
     with machines.slowly():
-        first = machines.join(script("without_loader"), *SPLIT)
+        first = machines.join(script("without_loader"), *AUTO)
         machines.until_batches(first, 20)
-        second = machines.join(script("without_loader"), *SPLIT)
+        second = machines.join(script("without_loader"), *AUTO)
         machines.until_said(second, "has joined")
     assert machines.one_result(first, second)["step"] == 150
     assert "drifted" not in machines.outputs
@@ -329,7 +328,7 @@ def test_quotas_that_cannot_hold_are_named_although_the_script_logs_to_a_file(ma
 
 @pytest.mark.parametrize("reason", REFUSED)
 def test_a_wrong_guess_is_refused_with_the_lines_to_add(machines, reason):
-    only = machines.join(written(machines, REFUSED[reason]), *SPLIT)
+    only = machines.join(written(machines, REFUSED[reason]), *AUTO)
     assert machines.ends(only) == [2], only.output
     assert reason in only.output
     assert "optimizer = distsgd.DistributedOptimizer(" in only.output

@@ -131,20 +131,17 @@ def test_each_command_has_its_own_run_unless_the_place_is_named(machines):
     assert a.output.count("A NEW RUN") == 1
 
 
-def test_a_finished_run_is_followed_by_another_only_on_request_or_after_an_edit(machines):
+def test_a_finished_run_is_followed_by_another(machines):
     (machines.folder / "finish").touch()
     a = machines.add()
-    source = Path(shutil.copy(COMMAND[1], a.folder))
 
-    def run(*flags):
-        assert machines.ends(start(machines, *flags, on=a, command=[sys.executable, source.name])) == [0]
+    def run(*flags, code=0):
+        assert machines.ends(start(machines, *flags, on=a)) == [code]
         return run_of(a).place
 
-    assert (first := run()) == run()
-    assert (a.output.count("the script runs"), "distsgd start --new" in a.output) == (1, True)
-    second = run("--new")
-    source.write_text(source.read_text() + "# edited\n")
-    assert len({first, second, run()}) == a.output.count("the script runs") == 3
+    assert len({run(), run(), last := run("--new")}) == 3
+    assert run(last, code=2) == last
+    assert a.output.count("the script runs") == 3
 
 
 def test_a_named_place_on_loopback_is_said_to_need_a_tunnel(machines):
@@ -161,7 +158,7 @@ def test_a_shared_folder_the_users_secret_and_own_data(machines):
     stop(machines, a, b)
 
 
-@pytest.mark.parametrize(("flags", "batch"), [([], "grow"), (["--batch", "split"], "split")])
+@pytest.mark.parametrize(("flags", "batch"), [(["--batch", "grow"], "grow"), (["--batch", "split"], "split")])
 def test_later_machines_follow_a_run_that_join_has_begun(machines, flags, batch):
     a = machines.join(COMMAND, "--machines", "2", *flags)
     machines.until_said(a, "the script runs")

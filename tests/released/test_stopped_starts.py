@@ -1,12 +1,14 @@
 """Today's `distsgd start` finds the trainings that a release has stopped, and ends where that release did."""
 
 import sys
+from collections import Counter
+from itertools import chain
 
 import pytest
 import torch
 from releases import SEVENTH, SIXTH, unpack, written_by
 from stopped_joins import Machines
-from stopped_starts import TRAININGS, continued
+from stopped_starts import EXACT, TRAININGS, continued
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 NAMES = [pytest.param(name, marks=[pytest.mark.gate] * (name == "pytorch")) for name in TRAININGS]
@@ -23,7 +25,9 @@ def test_a_stopped_training_goes_on_with_the_releases_batches_and_weights(commit
     today = continued(name, stored, tmp_path / "today")
 
     if name != "auto":  # its choices depend on the machine's speed
-        assert today["batches"] == expected["batches"]  # they include those from before the stop
+        ours, theirs = (Counter(chain(*chain(*each["batches"]))) for each in (today, expected))  # also before the stop
+        assert ours >= theirs  # a proof adds passes, and its steps are not shared
+        assert today["batches"] == expected["batches"] or TRAININGS[name][2] == EXACT
         torch.testing.assert_close(today["weights"], expected["weights"], rtol=1e-4, atol=1e-5)
 
 
