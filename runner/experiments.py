@@ -21,13 +21,12 @@ from distsgd.runner.commands.split import split
 from distsgd.runner.commands.topology import topology
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.machine import terminal, variables
-from distsgd.runner.report import frames, tables
+from distsgd.runner.report import tables
+from distsgd.runner.report.choosing import TableOptions
 from distsgd.runner.report.curves import csv_of
 from distsgd.runner.report.formats import FORMATS, SUFFIXES, Table
-from distsgd.runner.report.renaming import as_typed_in
 from distsgd.runner.report.unfinished import left_out
 from distsgd.runner.runs import archives
-from distsgd.runner.runs.metrics import TO_A_TARGET
 from distsgd.runner.runs.order import unknown_name
 from distsgd.runner.runs.run import STATUSES
 from distsgd.runner.version import full
@@ -103,37 +102,22 @@ def table(
 
     Example: experiments table --rows algorithm --columns nodes --values top1
     """
-    if (rows is None) != (columns is None):
-        missing = "--rows" if rows is None else "--columns"
-        raise ConfigError(missing, ..., "is missing", "a grid needs both, for example --rows method --columns nodes")
-    require(rows is None or by is None, "--by", by, "cannot be combined with --rows", "use one or the other")
-    keys = [key for text in (by, rows, columns) for key in names_in(text) or ()]
-    shown, notes = names_in(values) or [], []
+    wanted = TableOptions(
+        by=names_in(by),
+        rows=names_in(rows),
+        columns=names_in(columns),
+        values=names_in(values),
+        target=target,
+        sort=names_in(sort),
+        mixed=mixed,
+        row=row or (),
+        column=column or (),
+    )
     with _or_empty(tables.without_runs(), table_format, output):
         runs = options.read(results_dir, experiment, where, stand_ins=True)
-        frame = frames.summaries(runs, [*keys, *{"lr"}.intersection(shown)], unfinished=True)
-    if not mixed:
-        frames.refuse_mixtures(frame, keys)
-    if target is not None:
-        scores = frames.judged_by(frame.to_dict("records"))
-        frames.check_target(target, frame)
-        frame, problems = frames.with_spent_to(frame, target)
-        notes = [tables.target_note(target, scores), *problems]
-        first = "steps_to_target" if frames.all_have_optimum(frame) else "time_to_target_s"
-        shown = shown or [*scores, first, "bytes_to_target", "training_time_s"]
-        if TO_A_TARGET.isdisjoint(shown):
-            shown.append(first)
-    elif need_target := TO_A_TARGET.intersection(shown):
-        raise ConfigError("--values", min(need_target), "needs a target score", "add one, such as --target 0.8")
-    if rows is not None and columns is not None:
-        result = tables.pivot(frame, rows, columns, shown)
-    else:
-        result = tables.comparison(frame, keys, shown)
-    result.notes.extend(filter(None, [*notes, left_out(runs)]))
-    result = as_typed_in(result, row or (), column or ())
-    has_results = any(run.summary is not None for run in runs)
-    _write_table(result.sorted_by(sort) if sort is not None and has_results else result, table_format, output)
-    if not has_results:
+        frame = wanted.summaries(runs)
+    _write_table(wanted.table(runs, frame), table_format, output)
+    if all(run.summary is None for run in runs):
         raise LookupError("none of the runs has finished; `experiments list` shows their status")
 
 

@@ -51,7 +51,7 @@ def runs(
     rows = {run.folder: run.values | {"reason": reason_of(run) or None} for run in found if run.readable}
     names = dict.fromkeys([*FIRST, *ALWAYS, *(key for row in rows.values() for key in row), "folder"])
     added = [key for key in ([columns] if isinstance(columns, str) else columns) if key not in names]
-    conditions = _conditions(where or ())
+    conditions = conditions_in(where or ())
     if not any(key in TRIAL_KEYS for key, _ in conditions):
         found = [run for run in found if not is_trial(run)]
     for option, keys in (("columns", added), ("where", [key for key, _ in conditions if key not in names])):
@@ -106,13 +106,13 @@ def _warn_of_typos(key: str, wanted: list[str], values: list[Any]) -> None:
         warnings.warn(f"where: no run has {key}={wanted[0]}; did you mean {close[0]}?", stacklevel=3)
 
 
-def _conditions(where: Mapping[str, Any] | str | Iterable[str], prefix: str = "") -> list[tuple[str, list[str]]]:
+def conditions_in(where: Mapping[str, Any] | str | Iterable[str], prefix: str = "") -> list[tuple[str, list[str]]]:
     """Return each key with the values that it may have, as they would be typed."""
     conditions = []
     if isinstance(where, Mapping):
         for key, value in plain(where).items():
             if isinstance(value, dict):
-                conditions += _conditions(value, f"{prefix}{key}.")
+                conditions += conditions_in(value, f"{prefix}{key}.")
             else:  # a list may also be one value, as in model.hidden
                 wanted = [value, *(value if isinstance(value, list | set) else ())]
                 conditions.append((f"{prefix}{key}", [*map(as_typed, wanted)]))

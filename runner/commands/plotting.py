@@ -10,11 +10,10 @@ import typer
 from distsgd.runner.commands import options
 from distsgd.runner.commands.options import option
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.report import figures, frames
+from distsgd.runner.report import figures
 from distsgd.runner.report.quantities import QUANTITIES
 from distsgd.runner.report.sizes import parse_size
 from distsgd.runner.report.unfinished import left_out
-from distsgd.runner.runs.metrics import TO_A_TARGET
 
 Picture = StrEnum("Picture", ["png", "pdf", "svg"])
 X = StrEnum("X", figures.X_AXES)  # type: ignore[misc]
@@ -62,12 +61,7 @@ def plot(
     x_limits, y_limits = _parse_limits("--xlim", xlim), _parse_limits("--ylim", ylim)
     figures.check_axes(x, y)
     runs = options.read(results_dir, experiment, where, stand_ins=True)
-    if target is not None:
-        frames.check_target(target, frames.summaries(runs))
-        y = y or "time_to_target_s"
-        require(
-            y in TO_A_TARGET, "--target", target, f"has no effect on --y {y}", f"use {', '.join(sorted(TO_A_TARGET))}"
-        )
+    y = figures.y_for_target(runs, y, target)
 
     from distsgd.runner.report.finishing import Finish, finish
 

@@ -103,6 +103,16 @@ def _frame_of(runs: Sequence[Run], by: Sequence[str] | None, setting: str | None
     return frame_of([run | {"error": None if run["top1"] is None else 1 - run["top1"]} for run in records(frame)])
 
 
+def y_for_target(runs: Sequence[Run], y: str | None, target: float | None) -> str | None:
+    """Return the y axis, which a target makes the time to reach it. Refuse a target that would have no effect."""
+    if target is None:
+        return y
+    frames.check_target(target, frames.summaries(runs))
+    y = y or "time_to_target_s"
+    require(y in TO_A_TARGET, "--target", target, f"has no effect on --y {y}", f"use {', '.join(sorted(TO_A_TARGET))}")
+    return y
+
+
 def check_axes(x: str | None, y: str | None) -> None:
     """Refuse a pair of axes that cannot be drawn."""
     if y is not None and y not in Y_AXES:

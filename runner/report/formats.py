@@ -167,8 +167,8 @@ def without_advice(note: str) -> str:
     return " ".join(sentences)
 
 
-def csv_text(table: Table) -> str:
-    """Write unrounded numbers without title and notes. A measured column `x` becomes `x_mean`, `x_std` and `x_n`."""
+def unrounded(table: Table) -> list[list[Any]]:
+    """Return the names and the rows, for programs. A measured column `x` becomes `x_mean`, `x_std` and `x_n`."""
     fields = [
         (index, attribute, column.key + (suffix if column.measured else ""))
         for index, column in enumerate(table.columns)
@@ -178,7 +178,12 @@ def csv_text(table: Table) -> str:
     rows = [[getattr(row[index], attribute) for index, attribute, _ in fields] for row in table.rows]
     for row, settings in zip(rows, table.settings, strict=False):
         row += settings.values()
-    return csv_lines([[*(name for _, _, name in fields), *next(iter(table.settings), table.basic)], *rows])
+    return [[*(name for _, _, name in fields), *next(iter(table.settings), table.basic)], *rows]
+
+
+def csv_text(table: Table) -> str:
+    """Write unrounded numbers without title and notes."""
+    return csv_lines(unrounded(table))
 
 
 def csv_lines(rows: Iterable[Iterable[object]]) -> str:

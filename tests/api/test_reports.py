@@ -1,0 +1,74 @@
+"""`distsgd.table` and `distsgd.plot` return what the commands write."""
+
+import io
+from pathlib import Path
+
+import pandas as pd
+import pytest
+from refusals import refused
+from sweep_runs import write
+from typer.testing import CliRunner
+
+import distsgd
+from distsgd.runner.experiments import app
+from distsgd.runner.report import figures
+from distsgd.runner.report.finishing import whole_caption
+
+
+@pytest.fixture(autouse=True)
+def _runs(tmp_path):
+    for algorithm in ("dpsgd", "sgp"):
+        for nodes in (2, 4, 8):
+            for seed in (0, 1):
+                losses = (1.0, 0.5, 0.3, 0.1 + 0.01 * (seed + nodes))
+                write(tmp_path / "results", algorithm, nodes=nodes, seed=seed, losses=losses)
+
+
+def command(typed):
+    done = CliRunner().invoke(app, typed.split())
+    assert done.exit_code == 0, done.output
+    return done.stdout
+
+
+@pytest.mark.parametrize(
+    ("typed", "keywords"),
+    [
+        ("", {}),
+        ("sgp --where nodes=4,8 --sort workers", {"experiment": "sgp", "where": {"nodes": [4, 8]}, "sort": "workers"}),
+        ("--where nodes=2,4 --values loss,top1", {"where": "nodes=2,4", "values": ["loss", "top1"]}),
+        ("--rows method --columns nodes --target 0.6", {"rows": ["method"], "columns": "nodes", "target": 0.6}),
+    ],
+)
+def test_a_table_has_the_numbers_of_the_command(typed, keywords):
+    table = distsgd.table(**keywords)
+    wanted = pd.read_csv(io.StringIO(command(f"table --format csv {typed}")))
+    pd.testing.assert_frame_equal(table.replace("", float("nan")), wanted, check_dtype=False)
+    assert table.attrs["title"] in command(f"table {typed}")
+
+
+@pytest.mark.parametrize(
+    ("typed", "keywords"),
+    [
+        (
+            "--where nodes=4 --x time --size 4x3 --xlim 1: --line sgp=Ours",
+            {"where": {"nodes": 4}, "x": "time", "size": (4, 3), "xlim": (1, None), "line": {"sgp": "Ours"}},
+        ),
+        ("--x nodes --target 0.6 --title T", {"x": "nodes", "target": 0.6, "title": "T"}),
+    ],
+)
+def test_a_figure_has_the_pixels_of_the_command(typed, keywords):
+    from matplotlib.image import imread
+
+    figure = distsgd.plot(**keywords)
+    assert not Path("results/figures").exists()
+    assert (imread(io.BytesIO(figures.rendered(figure, "png"))) == imread(command(f"plot {typed}").strip())).all()
+    assert whole_caption(figure)
+
+
+def test_wrong_options_are_refused_as_by_the_commands():
+    with refused("--columns"):
+        distsgd.table(rows="method")
+    with refused("--y", mentions="loss"):
+        distsgd.plot(y="los")
+    with pytest.raises(LookupError):
+        distsgd.table(where={"nodes": 3})
