@@ -1,26 +1,30 @@
 """Locks a run so that only one launcher works on it, also on a shared file system. A killed launcher blocks nobody.
 
 .<identity>.lock exists while the run is locked. It is held with flock(2), which ends with the process.
-.<identity>.lease replaces flock on file systems without it. It names the holder, which touches it regularly.
+.<identity>.lease replaces flock on file systems without it. It is filelock's, and its holder touches it regularly.
 """
 
 import contextlib
 import errno
 import fcntl
 import os
-import platform
 import threading
 import time
+import warnings
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
-from typing import IO
+from typing import IO, TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from filelock import SoftFileLock
 
 LEASE = ".lease"
 HELD = (errno.EWOULDBLOCK, errno.EACCES)  # flock's errors if another process holds the lock
 TOUCHED_S = 15.0  # how often the holder touches a lease
 DEAD_S = 180.0  # another machine's lease expires after this; NFS may show a touch up to a minute late
-_leases: set[Path] = set()  # held by this process
+WAIT_S = 0.02  # for a lease, which `deserted` may be probing
+_leases: dict[Path, "SoftFileLock"] = {}  # held by this process
 
 
 @contextlib.contextmanager
@@ -104,34 +108,29 @@ def _is_still_at(file: IO[bytes], path: Path) -> bool:
 
 
 def _take_lease(lease: Path) -> bool:
-    """Try to take a lease, and return whether that succeeded. Take over the lease of a dead process."""
-    while True:
-        try:
-            with lease.open("x", encoding="utf-8") as file:  # only one process can create it, even on NFS
-                file.write(f"{_machine()} {os.getpid()} {_start_time(os.getpid())} {platform.node()}\n")
-        except FileExistsError:
-            if _is_leased(lease):
-                return False
-        else:
-            _leases.add(lease)
-            _keep_touching()
-            return True
-        removal = lease.with_name(f"{lease.name}~")
-        if not _take_lease(removal):  # another process is about to take it over
-            return False
-        if _is_stale(lease):
-            lease.unlink(missing_ok=True)
-        _release_lease(removal)
+    """Try to take a lease, and return whether that succeeded. filelock takes over a dead holder's or an expired one."""
+    import filelock
+
+    with warnings.catch_warnings(action="ignore", category=filelock.SoftFileLockLifetimeWarning):  # ours is touched
+        held = filelock.SoftFileLock(lease, lifetime=DEAD_S, thread_local=False)
+    try:
+        held.acquire(timeout=WAIT_S, poll_interval=WAIT_S / 4)
+    except filelock.Timeout:
+        return False
+    _leases[lease] = held
+    _keep_touching()
+    return True
 
 
 def _release_lease(lease: Path) -> None:
-    if lease in _leases:
-        _leases.remove(lease)
-        lease.unlink(missing_ok=True)
+    if held := _leases.pop(lease, None):
+        held.release()
 
 
 @cache
 def _keep_touching() -> None:
+    """Renew all leases in one thread. A sweep may hold a thousand, and filelock's own leases have a thread each."""
+
     def touch() -> None:
         while True:
             time.sleep(TOUCHED_S)
@@ -143,44 +142,12 @@ def _keep_touching() -> None:
 
 
 def _is_leased(lease: Path) -> bool:
-    """Return whether a living process holds the lease."""
+    """Return whether a living process holds the lease. Remove it if its holder has died on this machine."""
     try:
-        with lease.open("rb") as file:
-            return _holder_lives(file)
+        if time.time() - lease.stat().st_mtime >= DEAD_S:
+            return False
     except FileNotFoundError:
         return False
-
-
-def _is_stale(lease: Path) -> bool:
-    """Return whether a dead process has left the lease behind. If it is just missing, a new one may appear any time."""
-    try:
-        with lease.open("rb") as file:
-            return not _holder_lives(file) and _is_still_at(file, lease)
-    except FileNotFoundError:
-        return False
-
-
-def _holder_lives(lease: IO[bytes]) -> bool:
-    touched, words = os.fstat(lease.fileno()).st_mtime, lease.read().decode().split()
-    if len(words) < 3 or words[0] != _machine():  # the lease is half written, or from another machine
-        return time.time() - touched < DEAD_S
-    return _start_time(int(words[1])) == words[2]
-
-
-def _start_time(process: int) -> str | None:
-    """Return when a process started, in clock ticks since boot, or None if it has ended."""
-    try:
-        stat = Path(f"/proc/{process}/stat").read_bytes().rpartition(b")")[2].split()
-    except OSError:
-        return None
-    return None if stat[0] in b"ZX" else stat[19].decode()
-
-
-@cache
-def _machine() -> str:
-    """Identify this boot of this machine or container. Process ids are only valid within it."""
-    try:
-        boot = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
-        return f"{boot}/{Path('/proc/self/ns/pid').readlink()}"
-    except OSError:
-        return platform.node()
+    if is_free := _take_lease(lease):
+        _release_lease(lease)
+    return not is_free

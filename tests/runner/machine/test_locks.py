@@ -111,26 +111,14 @@ def test_two_never_hold_it_at_once(tmp_path, preamble):
 
 
 @pytest.mark.parametrize("preamble", ["no flock"], indirect=True)
-@pytest.mark.parametrize("is_gone", [True, False])
-def test_a_lease_that_is_taken_while_the_last_one_is_examined_stays(tmp_path, monkeypatch, preamble, is_gone):
-    lease, open_file = tmp_path / ".abc.lease", Path.open
-    lease.write_text(f"{locks._machine()} {os.getpid()} ended")
-    (new := tmp_path / "new").write_text("another-machine 1 1")
-
-    def overtaken(path, *arguments, **more):
-        if path != lease or not (new.exists() and (tmp_path / ".abc.lease~").exists()):
-            return open_file(path, *arguments, **more)
-        if is_gone:
-            lease.unlink()
-        try:
-            return open_file(path, *arguments, **more)
-        finally:
-            new.replace(lease)
-
-    monkeypatch.setattr(Path, "open", overtaken)
-    with lock(tmp_path / "abc") as mine:
-        assert not mine
-    assert lease.read_text() == "another-machine 1 1"
+def test_only_one_takes_over_an_expired_lease(tmp_path, preamble):
+    (lease := tmp_path / ".abc.lease").write_text("1\nanother-machine\n")
+    os.utime(lease, (0, 0))
+    contenders = [holder(tmp_path / "abc", preamble) for _ in range(3)]
+    answers = sorted(map(said, contenders))
+    for process in contenders:
+        process.communicate()
+    assert answers == ["False", "False", "True"]
 
 
 def test_a_run_is_deserted_when_its_launcher_was_killed(tmp_path, preamble):
@@ -196,7 +184,8 @@ def test_another_machines_lease_holds_while_it_is_touched(tmp_path):
     """The lease counts whether or not this machine has flock."""
     folder, lease = tmp_path / "abc", tmp_path / ".abc.lease"
     (tmp_path / ".abc.lock").touch()
-    lease.write_text("another-machine/pid:[1] 1 1 node-b\n")
+    lease.write_text("1\nanother-machine\n")
+    os.utime(lease, (time.time() - locks.DEAD_S / 2,) * 2)
     with lock(folder) as mine:
         assert not mine
     assert not deserted(folder)
