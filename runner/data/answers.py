@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 from distsgd.core.text import read_text
-from distsgd.runner.data.records import MOST_TITLE_LINES, SEPARATORS
+from distsgd.runner.data.delimited import MOST_TITLE_LINES, SEPARATORS
 from distsgd.runner.errors import DataError
 
 TINY = "val_annotations.txt"

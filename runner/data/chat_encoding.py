@@ -16,7 +16,7 @@ from distsgd.runner.data.chat_forms import BadRecordError
 from distsgd.runner.data.chat_templates import BUILT_IN, NO_TEMPLATE, NONE, Renderer, template_in, template_of
 from distsgd.runner.data.files import bad_file
 from distsgd.runner.data.fingerprint import of_content
-from distsgd.runner.data.records import Reading
+from distsgd.runner.data.reading import Reading
 from distsgd.runner.data.text_files import Split, stamps
 from distsgd.runner.data.token_cache import Encoded, cached
 from distsgd.runner.data.tokens import Numbers
@@ -55,7 +55,7 @@ def encoded(files: Split, settings: Settings) -> Encoded:
 
 class _Encoder:
     def __init__(self, settings: Settings) -> None:
-        self.settings, self.reading = settings, Reading(settings.column)
+        self.settings, self.reading = settings, Reading(settings.column, of_chats=True)
         self.tokenizer = model_tokenizer.opened(settings.tokenizer)
         template = template_of(settings.template, self.tokenizer, settings.tokenizer)
         try:

@@ -14,14 +14,14 @@ from distsgd.runner.data.chats import Chats
 from distsgd.runner.data.documents import documents
 from distsgd.runner.data.files import note
 from distsgd.runner.data.fingerprint import of_nothing
-from distsgd.runner.data.records import FOR_CHATS, Reading
+from distsgd.runner.data.reading import FOR_CHATS, Reading
 from distsgd.runner.data.text_files import files, split, stamps
 from distsgd.runner.data.tokens import Row, Tokens
 from distsgd.runner.errors import ConfigError, require
 
 END = 0xFF  # ends each document when tokens are bytes; UTF-8 never uses this byte
 HELD_OUT = 0.1
-READER = 3  # part of the cache key; increase it when the same files yield different documents
+READER = 4  # part of the cache key; increase it when the same files yield different documents
 Bytes = np.ndarray[tuple[int], np.dtype[np.uint8]]
 
 

@@ -115,7 +115,7 @@ def test_typed_nodes_replace_the_default(typed):
     assert [word for word in cluster_overrides(typed.split(), 8, None, None) if "nodes=" in word] == ["nodes=16"]
 
 
-@pytest.mark.parametrize("name", ["a.jsonl", "a.json", "a.txt"])
+@pytest.mark.parametrize("name", ["a.jsonl", "a.json"])
 def test_a_long_number_beside_a_text_is_no_obstacle(name):
     Path(name).write_text(f'{{"text": "a", "answer": {LONG}}}\n{{"text": "b"}}\n')
     assert [*documents(Path(name))] == ["a", "b"]
@@ -124,7 +124,7 @@ def test_a_long_number_beside_a_text_is_no_obstacle(name):
         [*documents(Path(name))]
 
 
-@pytest.mark.parametrize("name", ["a.jsonl", "a.json", "a.txt"])
+@pytest.mark.parametrize("name", ["a.jsonl", "a.json"])
 @pytest.mark.parametrize("line", [1, 2])
 def test_deep_nesting_is_refused_with_its_line(name, line):
     Path(name).write_text('{"text": "a"}\n' * (line - 1) + f'{{"text": "b", "tree": {DEEP}}}\n')

@@ -15,6 +15,7 @@ from tiny_models import END, TEMPLATE, chat, offline, publish, tokenizer, write_
 
 from distsgd.runner import data
 from distsgd.runner.data import model_tokenizer
+from distsgd.runner.data.chat_files import holds_chats
 from distsgd.runner.data.chat_forms import chat_of
 from distsgd.runner.data.chat_templates import Renderer
 from distsgd.runner.data.files import notes
@@ -95,11 +96,12 @@ def test_exactly_the_answers_are_trained_whatever_they_say(texts):
         ("7", "must have messages"),
     ],
 )
-def test_a_bad_record_is_named_with_its_line(record, mentions):
+def test_a_bad_record_is_named_with_its_place(record, mentions):
     Path("a.jsonl").write_text(f"{GOOD}\n\n{record}")
     Path("a.json").write_text(f"[{GOOD},\n\n{record}]")
     for name in ("a.jsonl", "a.json"):
-        with refused("dataset.root", mentions=[f"{name}:3:", mentions]):
+        place = "a.json, record 2:" if name == "a.json" and mentions != "not valid JSON" else f"{name}:3:"
+        with refused("dataset.root", mentions=[place, mentions]):
             config_of(name)
 
 
@@ -206,3 +208,18 @@ def test_no_question_gets_lost():
     Path("c.csv").write_text("prompt,completion\na,b\na,b,c\n")
     with refused("dataset.root", mentions=["c.csv:3:", "3"]):
         config_of("c.csv")
+
+
+@pytest.mark.parametrize(
+    ("content", "is_chat"),
+    [("Messages\ntext\na\n", False), ("Text\nprompt,completion\na,b\n", True), ("prompt,completion\n", True)],
+)
+def test_the_header_tells_chats_from_texts_and_a_title_does_not(content, is_chat):
+    Path("a.csv").write_text(content)
+    assert holds_chats(Path("a.csv"), "text") == is_chat
+
+
+def test_chats_under_an_unknown_ending_are_refused_with_the_known_ones():
+    Path("a.txt").write_text(f"{GOOD}\n" * 4)
+    with refused("dataset.root", mentions=["a.txt", ".jsonl", ".parquet"]):
+        config_of("a.txt", "dataset.format=chat")

@@ -17,10 +17,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from refusals import refused
 
-from distsgd.runner.data import records, text_files
+from distsgd.runner.data import delimited, text_files
 from distsgd.runner.data.documents import documents
 from distsgd.runner.data.files import notes
-from distsgd.runner.data.records import Reading
+from distsgd.runner.data.reading import Reading
 from distsgd.runner.data.text import decode, shakespeare, text
 from distsgd.runner.errors import DataError
 from distsgd.runner.identity import identity
@@ -71,7 +71,6 @@ USUAL = {
 CORRECTED = {
     "lines.json": LINES,
     "c4.00000-of-01024.json.gz": gzip.compress(LINES.encode()),
-    "lines.txt": LINES,
     "indented.json": "\n".join(json.dumps(record, indent=1) for record in RECORDS),
     "wrapped.json": json.dumps({"tags": ["a"], "data": RECORDS}),
     "null.json": json.dumps([*RECORDS, {"text": None}, {"text": float("nan")}, None]),
@@ -86,7 +85,7 @@ CORRECTED = {
     "line_of_spaces.csv": table() + "  \n",
     "hint.csv": "sep=;\n" + table(";"),
     "joined.csv": table(texts=TEXTS[:1]) + table(texts=TEXTS[1:]),
-    "spreadsheet.txt": table("\t").encode("utf-16"),
+    "spreadsheet.csv": table("\t").encode("utf-16"),
 }
 
 
@@ -99,7 +98,8 @@ def test_every_form_gives_the_same_texts(name, tmp_path):
 
 @given(st.lists(st.text('a ,;|"\n', min_size=1)), st.sampled_from(",;\t|"))
 def test_a_properly_quoted_table_is_always_read(texts, separator):
-    assert records.of_table(table(separator, texts=texts), "a.csv", ".csv", Reading()) == texts
+    rows = delimited.rows(table(separator, texts=texts), "a.csv", ".csv", Reading())
+    assert [row["text"] for _, row in rows] == texts
 
 
 @pytest.mark.parametrize("texts", [['"It is late.', "Yes."], ['"Go," he said.'], ['"It is late.', "b", 'Go home."']])
@@ -137,11 +137,18 @@ REFUSED = {
     "twice.csv": ("text,text\na,b\n", "column", ":1:", "duplicate"),
     "kind.csv": ("kind,body\ntext,a\nimage,b\n", "column", ":1:", "'kind', 'body'"),
     "cut.json": (LINES[:-5], "root", ":3:", "JSON"),
+    "fenced.jsonl": (f"```json\n{LINES}```\n", "root", ":1:", "```json"),
+    "fenced.csv": (f"{table()}```\n", "root", ":6:", "```"),
     "number.json": ('[{"text": "a"}, {"text": 5}]', "column", "record 2: 5", "string"),
     "tags.json": ('{"story": "a", "tags": ["b"]}', "column", "'story', 'tags'"),
     "splits.json": (json.dumps({"train": RECORDS, "test": RECORDS}), "column", "'train', 'test'"),
     "cut.parquet": (USUAL["a.parquet"][:-9], "root", "parquet file", "download"),
     "cut.jsonl.zst": (zstd(LINES)[:-9], "root", "zstd file", "download"),
+    "lines.txt": (LINES, "root", "lines.jsonl", "dataset.column=null"),
+    "list.txt": (json.dumps(RECORDS), "root", "list.jsonl"),
+    "chats.txt": ('{"prompt": "a", "completion": "b"}', "root", "chats.jsonl"),
+    "spreadsheet.txt": (table("\t"), "root", "spreadsheet.csv"),
+    "part-0": (USUAL["a.parquet"], "root", ".parquet"),
     "book.pdf": ("%PDF-1.4\n", "root", "pdftotext"),
     "book.docx": (b"PK\3\4\x14\0", "root", "pandoc"),
     "pointer.parquet": ("version https://git-lfs.github.com/spec/v1\n", "root", "git lfs pull"),
