@@ -35,11 +35,6 @@ def encode(texts: Iterable[str]) -> Bytes:
     return np.frombuffer(joined, dtype=np.uint8)
 
 
-def decode(tokens: Bytes) -> list[str]:
-    """Undo `encode`."""
-    return [text.decode("utf-8", "surrogatepass") for text in tokens.tobytes().split(bytes([END]))[:-1]]
-
-
 def text(
     *,
     root: str | None = None,

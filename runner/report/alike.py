@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 
 from distsgd.runner.config import RATES
 from distsgd.runner.report import frames
-from distsgd.runner.report.derived import Frame, frame_of, records, said_once
+from distsgd.runner.report.derived import Frame, frame_of, is_in_steps, records, said_once
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.metrics import header_of
 from distsgd.runner.runs.order import Key, grouped, shorten
@@ -33,7 +33,7 @@ def kept_apart(frame: Frame, keys: Sequence[str], values: Sequence[str] = ()) ->
     asked, keys = keys, [*keys]
     if frames.differs(frame, "method", [key for key in keys if key in METHOD_KEYS]):
         keys.append("variant" if "algorithm" in keys else "method")
-    if "time_as_for" not in keys and frames.tells_apart(frame, "time_as_for", [*keys, "clock"]):
+    if "time_as_for" not in keys and frames.differs(frame, "time_as_for", [*keys, "clock"], null_counts=True):
         keys.append("time_as_for")  # it says more than `cost`, which follows from it
     for key in _compared(frame):
         if key not in keys and frames.differs(frame, key) and _source(frame, key, keys) is None:
@@ -45,7 +45,7 @@ def kept_apart(frame: Frame, keys: Sequence[str], values: Sequence[str] = ()) ->
     if has_scores and "evaluated_model" not in keys and len(frames.evaluated(records(frame))) > 1:
         keys.append("evaluated_model")
     for key in (*(key for key in frames.SETTINGS if key not in (*_LATE, "seed", "identity")), *_LATE):
-        if key not in keys and frames.tells_apart(frame, key, keys):
+        if key not in keys and frames.differs(frame, key, keys, null_counts=True):
             keys.append(key)
     return _each_seed_once(said_once(frame, ["lr"]) if "lr" in keys[len(asked) :] else frame, keys)
 
@@ -78,7 +78,7 @@ def _each_seed_once(frame: Frame, keys: list[str]) -> tuple[Frame, list[str]]:
 
 def _compared(frame: Frame) -> list[str]:
     """Return the settings that readers take to be equal unless they are told. Epochs may just follow from steps."""
-    in_steps = any(frames.is_in_steps(run) for run in records(frame))
+    in_steps = any(is_in_steps(run) for run in records(frame))
     keys = (*TASK, *CONDITIONS, *_CHOICES)
     return [key for key in keys if key not in (*_ALWAYS_SHOWN, "time_as_for") and (key != "epochs" or not in_steps)]
 
@@ -120,7 +120,7 @@ def task_of(run: Row) -> Key:
 
 def conditions_of(run: Row) -> Key:
     """Return what the runs of two methods must share besides their task."""
-    shown = [key for key in CONDITIONS if key != "epochs" or not frames.is_in_steps(run)]
+    shown = [key for key in CONDITIONS if key != "epochs" or not is_in_steps(run)]
     return *map(run.get, (*shown, "measured_with")), _settings(run["run"].values, _OF_CONDITIONS)
 
 

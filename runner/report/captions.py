@@ -24,7 +24,7 @@ def line_keys(frame: Frame) -> list[str]:
     keys = frames.row_keys(frame, ("method", "nodes"))
     for key in ("global_batch_size", "batch_size"):
         others = [other for other in keys if other != key]
-        if not frames.tells_apart(frame, key, others):
+        if not frames.differs(frame, key, others, null_counts=True):
             keys = others
     return keys
 

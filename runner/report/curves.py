@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass, replace
 from typing import TYPE_CHECKING, Any
 
-from distsgd.runner.report.derived import tell_apart
 from distsgd.runner.report.formats import csv_lines
 from distsgd.runner.runs.differences import differing
 from distsgd.runner.runs.divergence import has_diverged, without_scores
@@ -65,14 +64,8 @@ def csv_of(runs: Sequence[Run]) -> tuple[str, list[str]]:
     return csv_lines(lines), problems
 
 
-def folded_curves(runs: Sequence[Run], by: Sequence[str], value: str) -> tuple[list[Curve], list[str]]:
-    """Average the curves of `value` over the runs that agree in `by`. Also return what could not be read."""
-    finished = [run for run in runs if run.summary is not None]
-    return mean_curves(tell_apart(run.values | {"run": run} for run in finished), by, value)
-
-
 def mean_curves(labelled: Sequence[Row], by: Sequence[str], value: str) -> tuple[list[Curve], list[str]]:
-    """Like `folded_curves`, for the rows of a frame."""
+    """Average the curves of `value` over a frame's rows that agree in `by`. Also return what could not be read."""
     labelled = [labels for labels in labelled if not labels["run"].timing_only]
     trained, problems = _with_evaluations([labels["run"] for labels in labelled])
     reason = f": {why}" if (why := why_missing(value)) else ""

@@ -113,8 +113,14 @@ def without_schedule(row: Row) -> Row:
     return row | {"settings": ", ".join(each for each in settings if not each.startswith("schedule."))}
 
 
-def _changed_keys(row: Row) -> set[str]:
-    return {key for part in ("settings", "shared_settings") for key in settings_in(row.get(part) or "")}
+def changed_settings(run: Row) -> dict[str, str]:
+    values = run["run"].values if "run" in run else run  # a frame leaves out what has a column of its own
+    return settings_in(", ".join(str(values.get(key) or "") for key in ("settings", "shared_settings")))
+
+
+def is_in_steps(run: Row) -> bool:
+    """Return whether a run's length was given in steps or tokens, so that its epochs depend on its size."""
+    return bool({"steps", "tokens"} & changed_settings(run).keys())
 
 
 def with_scaling(frame: Frame, settings: Sequence[str]) -> Frame:
@@ -123,8 +129,7 @@ def with_scaling(frame: Frame, settings: Sequence[str]) -> Frame:
     timed = [row for row in rows if row.get("iteration_time_s") and row.get("global_batch_size") and row.get("workers")]
     for row in timed:
         row["samples_per_s"] = row["global_batch_size"] / row["iteration_time_s"]
-    in_steps = all({"steps", "tokens"} & _changed_keys(row) for row in timed)  # so the epochs depend on the size
-    skipped = _SIZE_AND_SEED | {"epochs"} if in_steps else _SIZE_AND_SEED
+    skipped = _SIZE_AND_SEED | {"epochs"} if all(map(is_in_steps, timed)) else _SIZE_AND_SEED
     alike = [without_schedule(row) | {"row": row} for row in timed]
     for group in grouped(alike, [key for key in settings if key not in skipped]).values():
         series = [each["row"] for each in group]

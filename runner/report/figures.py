@@ -66,7 +66,7 @@ def draw(
     y = y or ("time_per_iteration" if is_timed else frames.judged_by(records(frame))[0])
     if y in TIMINGS and not by:
         plain = frame_of([*map(without_schedule, records(frame))]).assign(whole=frame["settings"])
-        if not frames.tells_apart(plain, "whole", ["method", "nodes", "settings"]):
+        if not frames.differs(plain, "whole", ["method", "nodes", "settings"], null_counts=True):
             frame = plain.drop(columns="whole")
     problems: list[str] = []
     notes = []

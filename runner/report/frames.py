@@ -9,9 +9,17 @@ from typing import Any
 from distsgd.errors import as_typed
 from distsgd.runner.config import has, select
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import GROUPS, ledger, settings_in
+from distsgd.runner.identity import GROUPS, ledger
 from distsgd.runner.report import baseline, curves
-from distsgd.runner.report.derived import Frame, frame_of, records, said_once, tell_apart, with_scaling
+from distsgd.runner.report.derived import (
+    Frame,
+    changed_settings,
+    frame_of,
+    records,
+    said_once,
+    tell_apart,
+    with_scaling,
+)
 from distsgd.runner.report.unfinished import StandIn, completed, stand_in
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.finding import configured_values
@@ -205,20 +213,15 @@ def default_keys(frame: Frame, first: Sequence[str] = ("method", "workers")) -> 
     return frame, row_keys(frame, first)
 
 
-def differs(frame: Frame, key: str, within: Sequence[str] = ()) -> bool:
-    """Return whether two runs differ in `key` although they agree in all keys of `within`."""
+def differs(frame: Frame, key: str, within: Sequence[str] = (), *, null_counts: bool = False) -> bool:
+    """Return whether two runs differ in `key` although they agree in all keys of `within`.
+
+    A real run's null in a setting of virtual runs is no difference, unless `null_counts`.
+    """
     if key not in frame:
         return False
     rows = set(zip(*(frame[name].tolist() for name in (key, *within) if name in frame), strict=True))
-    rows = {row for row in rows if row[0] is not None or key not in OF_VIRTUAL_RUNS}
-    return len(rows) > len({row[1:] for row in rows})
-
-
-def tells_apart(frame: Frame, key: str, keys: Sequence[str]) -> bool:
-    """Return whether `key` splits a group of runs that agree in `keys`. Unlike in `differs`, null always counts."""
-    if key not in frame:
-        return False
-    rows = set(zip(*(frame[name].tolist() for name in (key, *keys) if name in frame), strict=True))
+    rows = {row for row in rows if null_counts or row[0] is not None or key not in OF_VIRTUAL_RUNS}
     return len(rows) > len({row[1:] for row in rows})
 
 
@@ -293,19 +296,9 @@ def applies(key: str, run: Row) -> bool:
     return run.get(key) is not None and needs.get(key, True)
 
 
-def is_in_steps(run: Row) -> bool:
-    """Return whether a run's length was given in steps or tokens, so that its epochs depend on its size."""
-    return bool({"steps", "tokens"} & _changed_settings(run).keys())
-
-
 def all_have_optimum(frame: Frame) -> bool:
     """Return whether all runs solve problems with a known optimum. Those are counted in steps."""
     return all(map(has_optimum, records(frame)))
-
-
-def _changed_settings(run: Row) -> dict[str, str]:
-    values = run["run"].values if "run" in run else run  # a frame leaves out what has a column of its own
-    return settings_in(", ".join(str(values.get(key) or "") for key in ("settings", "shared_settings")))
 
 
 def _cluster_of(run: Row) -> str:
@@ -315,7 +308,7 @@ def _cluster_of(run: Row) -> str:
     '10gbe set to 100 Mbit/s'
     """
     try:
-        bytes_per_s = float(_changed_settings(run)["cluster.inter.bandwidth"])
+        bytes_per_s = float(changed_settings(run)["cluster.inter.bandwidth"])
     except (KeyError, ValueError):
         return str(run.get("cluster"))
     return f"{run.get('cluster')} set to {8 * bytes_per_s / 1e6:,g} Mbit/s"
@@ -323,7 +316,7 @@ def _cluster_of(run: Row) -> str:
 
 def bytes_as_for(run: Row) -> str | None:
     """Return the model whose message sizes the run's `cost` simulates, or None if the real sizes were used."""
-    typed = _changed_settings(run)
+    typed = changed_settings(run)
     default = ledger().get(f"cost/{run.get('cost')}", {"message_bytes": "set in the user's file"})["message_bytes"]
     return None if typed.get("cost.message_bytes", default) in (None, "null") else run.get("time_as_for")
 

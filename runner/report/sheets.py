@@ -101,7 +101,7 @@ def _without_followers(
     for key in reversed(swept) if x and x != "nodes" else ():
         others = [other for other in kept if other != key]
         may_follow = key == "lr" or (key in SIZES and x in SIZES)
-        if may_follow and not frames.tells_apart(frame, key, [*others, *panels, str(x)]):
+        if may_follow and not frames.differs(frame, key, [*others, *panels, str(x)], null_counts=True):
             kept = others
     return kept, notes
 

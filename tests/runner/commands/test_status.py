@@ -16,8 +16,7 @@ from distsgd.runner.commands import waiting
 from distsgd.runner.commands.status import TAIL_BYTES, tail
 from distsgd.runner.experiments import app
 from distsgd.runner.launchers.progress import Tail
-from distsgd.runner.report.formats import Cell, Column, Table
-from distsgd.runner.report.screen import screen
+from distsgd.runner.report.formats import Cell, Column, Table, terminal
 from distsgd.runner.runs.finding import find_runs
 
 ROOT = Path(__file__).parents[3]
@@ -219,9 +218,15 @@ def test_the_tail_of_a_file_of_rows(tmp_path: Path) -> None:
 def test_a_narrow_terminal_leaves_out_and_cuts() -> None:
     columns = [Column("a", "a"), Column("b", "bb", "count", spare=1), Column("c", "c", wraps=True)]
     table = Table("", columns, [[Cell("failed"), Cell(12), Cell("c" * 40)]], ["a note"])
-    assert screen(table).splitlines() == ["a       bb  c", "─" * 52, f"failed  12  {'c' * 40}", "", "a note"]
-    assert screen(table, 40).splitlines()[2] == f"failed  12  {'c' * 27}…"
-    narrow = screen(table, 30, colour=True).splitlines()
+    assert terminal(table, wrap=False).splitlines() == [
+        "a       bb  c",
+        "─" * 52,
+        f"failed  12  {'c' * 40}",
+        "",
+        "a note",
+    ]
+    assert terminal(table, 40, wrap=False).splitlines()[2] == f"failed  12  {'c' * 27}…"
+    narrow = terminal(table, 30, colour=True, wrap=False).splitlines()
     assert narrow[2] == f"\x1b[31mfailed\x1b[0m  {'c' * 21}…"
     assert narrow[-1].startswith("Hidden columns: bb.")
 

@@ -10,6 +10,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
+from byte_tokens import decode
 from harness import configure
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -19,7 +20,7 @@ from distsgd.runner.data import byte_pairs, token_files
 from distsgd.runner.data.dataset import together
 from distsgd.runner.data.documents import documents
 from distsgd.runner.data.sampling import GlobalBatches
-from distsgd.runner.data.text import END, decode, encode, shakespeare, text
+from distsgd.runner.data.text import END, encode, shakespeare, text
 from distsgd.runner.data.tokens import Row, Tokens
 from distsgd.runner.errors import DataError
 

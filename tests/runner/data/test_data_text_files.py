@@ -12,6 +12,7 @@ import numpy as np
 import pyarrow.parquet
 import pytest
 import torch
+from byte_tokens import decode
 from harness import configure
 from hypothesis import given
 from hypothesis import strategies as st
@@ -21,7 +22,7 @@ from distsgd.runner.data import delimited, text_files
 from distsgd.runner.data.documents import documents
 from distsgd.runner.data.files import notes
 from distsgd.runner.data.reading import Reading
-from distsgd.runner.data.text import decode, shakespeare, text
+from distsgd.runner.data.text import shakespeare, text
 from distsgd.runner.errors import DataError
 from distsgd.runner.identity import identity
 
