@@ -124,6 +124,13 @@ def test_a_script_without_a_loader_trains_alone(machines):
     assert machines.all[-1].process.returncode == 2
 
 
+def test_a_pickled_model_has_nothing_of_distsgd(machines):
+    first = start(machines, written(machines, after_epoch="torch.save(model, 'whole.pt')"))
+    assert machines.ends(first) == [0], first.output
+    names = torch.serialization.get_unsafe_globals_in_checkpoint(first.folder / "whole.pt")
+    assert all(name.startswith(("torch.nn.", "__main__.")) for name in names), names
+
+
 def stopped(machines, words):
     first = start(machines, words)
     machines.until_batches(first, 27)

@@ -24,6 +24,7 @@ from distsgd.integrations.pytorch.shortcuts import Shortcuts
 from distsgd.integrations.script_loop import ending
 from distsgd.integrations.script_loop.loop import Place
 from distsgd.integrations.split.order import Begun
+from distsgd.own_loop.script.pickles import hide_hooks
 from distsgd.participant.plan import Phase
 
 
@@ -104,6 +105,8 @@ class Training:
         if self._trained.isdisjoint(module.parameters()) or self._is_evaluating():
             return False
         self._patches.enter_context(surrounded(module, "_call_impl", self._forward))
+        hide_hooks(module)
+        self._patches.callback(vars(module).pop, "__getstate__", None)
         self._before_forward()
         return True
 

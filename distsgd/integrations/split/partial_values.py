@@ -94,6 +94,9 @@ class _Flow:
             if any(isinstance(each, ast.Continue | ast.Break | ast.Return) for each in ast.walk(statement)):
                 self._name(f"if {ast.unparse(statement.test)}", self._cover(statement.test))
             return
+        is_running = self._returned is not None and statement.lineno <= self._line <= (statement.end_lineno or 0)
+        if is_running and isinstance(statement, ast.Expr):  # its function was read before
+            return
         for call in (each for each in ast.walk(statement) if isinstance(each, ast.Call)):
             self._take_call(
                 call, is_statement=getattr(statement, "value", None) is call and type(statement) is ast.Expr
@@ -101,7 +104,7 @@ class _Flow:
         if not isinstance(statement, ast.Assign | ast.AugAssign | ast.AnnAssign) or statement.value is None:
             return
         cover = self._cover(statement.value)
-        if self._returned is not None and statement.lineno <= self._line <= (statement.end_lineno or 0):
+        if is_running and self._returned is not None:
             cover = self._returned
         for target in statement.targets if isinstance(statement, ast.Assign) else [statement.target]:
             name = ast.unparse(target.value if isinstance(target, ast.Subscript) else target)
