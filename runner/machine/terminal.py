@@ -10,10 +10,19 @@ PLAIN = {"─": "-", "━": "-", "–": "-", "—": "-", "…": "~", "×": "x", 
 
 def show_everything() -> None:
     """Make stdout and stderr replace characters that they cannot encode, instead of raising an error."""
-    codecs.register_error(HANDLER, _plain)
+    handlers = {"strict": _plain, "backslashreplace": _plain, "surrogateescape": _plain_or_byte}  # Python's defaults
     for stream in (sys.stdout, sys.stderr):
-        if getattr(stream, "errors", None) in ("strict", "backslashreplace"):  # keep a handler that the user chose
-            stream.reconfigure(errors=HANDLER)  # type: ignore[union-attr]
+        if (errors := getattr(stream, "errors", None)) in handlers:  # keep a handler that the user chose
+            codecs.register_error(f"{HANDLER}.{errors}", handlers[errors])
+            stream.reconfigure(errors=f"{HANDLER}.{errors}")  # type: ignore[union-attr]
+
+
+def _plain_or_byte(error: UnicodeError) -> tuple[str | bytes, int]:
+    """In the C locale, the bytes of a file's name that Python could not decode stay as they are."""
+    assert isinstance(error, UnicodeEncodeError)
+    character = error.object[error.start]
+    is_byte = "\udc80" <= character <= "\udcff"
+    return character.encode("ascii", "surrogateescape") if is_byte else plain(character), error.start + 1
 
 
 def _plain(error: UnicodeError) -> tuple[str, int]:

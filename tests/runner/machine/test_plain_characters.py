@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import io
+import os
+import subprocess
 import sys
 
 import pytest
@@ -53,3 +55,9 @@ def test_the_command_shows_tables(monkeypatch: pytest.MonkeyPatch) -> None:
     assert end.value.code == 0
     screen.flush()
     assert b"ring" in screen.buffer.getvalue()  # type: ignore[attr-defined]
+
+
+def test_the_c_locale_gets_plain_characters_and_the_bytes_of_file_names():
+    code = r"from distsgd.runner.machine.terminal import *; show_everything(); print('\xe9\xb1\udcc3\udca9')"
+    variables = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0", "PYTHONIOENCODING": ""}
+    assert subprocess.check_output([sys.executable, "-c", code], env=os.environ | variables) == b"e+-\xc3\xa9\n"
