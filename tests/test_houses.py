@@ -67,7 +67,7 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "tuning": "runs configuration",
     "claims": "runs configuration report studies",
     "planning": "data runs cluster configuration report training",
-    "racing": "data runs cluster configuration report training launchers planning",
+    "racing": "data cluster configuration report training planning",
     "commands": "machine data runs cluster emulation configuration launchers report studies claims planning racing "
     "tuning",
 }

@@ -1,7 +1,7 @@
 """The rules by which `"auto"`, `experiments plan` and a short `experiments recommend` choose a method.
 
 A method's speed-up over one machine is the steps that it saves, divided by how much longer its steps take. The first
-comes from our kept studies, and the second from the links. docs/choosing.md gives both with their limits.
+comes from our kept studies, and the second from the links.
 """
 
 import math
@@ -196,7 +196,7 @@ def steps_saved(choice: Choice, workers: float, total_steps: int, parameters: fl
     """Return how many times as many steps one machine needs for the same loss.
 
     The numbers are fitted to the tuned trainings of scripts/benchmark_learning.py, to results/choosing/intervals.csv
-    and to the study sizes/methods. docs/choosing.md explains them.
+    and to the study sizes/methods.
     """
     for_length = 0.1 * math.log2(total_steps / 400)
     if choice.period is None:

@@ -1,10 +1,10 @@
 """`experiments recommend` races methods on the user's data and network, and names the fastest."""
 
-import contextlib
 import json
 import math
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from textwrap import indent
@@ -21,9 +21,7 @@ from distsgd.runner.errors import InterruptedRunError, require
 from distsgd.runner.planning import calibrated
 
 if TYPE_CHECKING:
-    from distsgd.runner.racing.answer import Answer
-    from distsgd.runner.racing.guess import Guess
-    from distsgd.runner.racing.race import Race
+    from distsgd.runner.racing.answer import Answer, Guess
 
 NOT_TYPED = {
     **dict.fromkeys(("algorithm", "compression", "topology"), ("the race chooses this", "--methods limits the choice")),
@@ -33,7 +31,6 @@ NOT_TYPED = {
 }
 MOST_NODES = 256
 CLOSING_S = 10.0  # kept for the table and the figure
-FEWEST_ROUNDS = 8  # a length that we choose has at least so many intervals
 
 
 def recommend(
@@ -53,7 +50,7 @@ def recommend(
     race: Annotated[
         list[str] | None, Option(metavar="KEY=VALUE", help="A setting for the race only: model.width=64. Repeatable.")
     ] = None,
-    race_steps: Annotated[int | None, Option(help="Steps per run in round 2. Default: what fits.", min=32)] = None,
+    race_steps: Annotated[int | None, Option(help="Steps per run in round 2. Default: by --minutes.", min=32)] = None,
     failures_per_hour: plan.FailuresPerHour = None,
     restart_seconds: plan.RestartSeconds = None,
     checkpoint_seconds: plan.CheckpointSeconds = None,
@@ -84,51 +81,44 @@ def recommend(
         problem = "needs the length of the real run"
         require(not gigabytes or hours or "steps" in keys, "--gigabytes", gigabytes, problem, "add --hours or steps=")
 
+        from distsgd.runner.commands.race_runs import run_until, sweep
         from distsgd.runner.launchers import local
+        from distsgd.runner.planning.measuring import measured
         from distsgd.runner.planning.plan import ACCUMULATION
-        from distsgd.runner.racing import length
-        from distsgd.runner.racing.answer import Answer
-        from distsgd.runner.racing.guess import Guess
-        from distsgd.runner.racing.journal import KeptTrack
-        from distsgd.runner.racing.race import Limits, Race
+        from distsgd.runner.racing.answer import Answer, Guess
+        from distsgd.runner.racing.race import Limits, Race, length_for
         from distsgd.runner.racing.task import ONLY_REAL, composed, make_task, overridden, without
         from distsgd.runner.report.figures import save
 
         plan.check_limits(words, MOST_NODES)
         if raced:
             plan.check_limits(overridden(words, raced), MOST_NODES)
-        measure = partial(length.measured_once, limit_s=min(20, 60 * minutes / 10))
+        measure = partial(measured, limit_s=min(20, 60 * minutes / 10))
         cost = plan.cost_overrides([*without(words, *ONLY_REAL), "gpus_per_node=1"], parameters, seconds, measure)
         task, chosen = make_task([*words, *cost], raced), names_in(methods) or ()
         for name in chosen:
             composed([*task.raced, f"algorithm={'allreduce' if name == ACCUMULATION else name}"])
-        limits = Limits(target, hours and 3600 * hours, composed(words).steps, gigabytes and 1e9 * gigabytes)
+        real_s, most_bytes = hours and 3600 * hours, gigabytes and 1e9 * gigabytes
+        limits = Limits(target, real_s, composed(words).steps, most_bytes, gpu_bytes, hazard)
         local.warm_up([task.config])
-        steps = race_steps or length.fitting(task, minutes)
-        track = KeptTrack(task, end_s - time.monotonic(), hazard, gpu_bytes)
-        contest = Race(track, steps, limits, chosen)
-        guess = Guess(contest)
-        say(track.none_fits)
+        steps = race_steps or length_for(minutes, task.config.nodes)
+        contest = Race(task, steps, limits, chosen)
+        guess = Guess(contest)  # now, because it builds the user's model
+        say(contest.none_fits)
         say(f"Racing for at most {minutes:g} minute{'s' * (minutes != 1)}. If you stop it, the same command continues.")
-        if not race_steps and (needed := length.minutes_needed(task, contest.length)) > minutes:
-            say(f"The whole race needs about {needed} minutes here. `--race batch_size=2` would shorten it.")
         try:
-            with _progress(contest):
-                final = contest.run()
+            run_until(end_s, partial(contest.run, sweep, say))
         except InterruptedRunError as error:
             say(f"{error}; the same command continues the race")
             raise typer.Exit(128 + error.number) from None
-        if not guess.is_outdated:
-            _print(guess, table_format)
-        else:
-            _print(answer := Answer(contest, final), table_format)
+        if contest.times:
+            _print(answer := Answer(contest), table_format)
             save(answer.figure(), figure)
             say(str(figure))
-        if not (contest.is_finished or track.has_advanced):
-            say(f"No new run finished, so repeating may not help. Give it more --minutes, with --race-steps {steps}.")
-        elif not (contest.is_finished or race_steps):
-            say(f"To continue this race with other --minutes, add --race-steps {steps}.")
-        track.keep()
+        else:
+            _print(guess, table_format)
+        if not contest.is_finished:
+            say(f"To continue this race with more --minutes, keep its length with --race-steps {steps}.")
 
 
 def _checked(words: Sequence[str]) -> list[str]:
@@ -138,58 +128,44 @@ def _checked(words: Sequence[str]) -> list[str]:
     return [*words]
 
 
-@contextlib.contextmanager
-def _progress(race: "Race") -> Iterator[None]:
-    """Show the round and its leaders in one line. Without a terminal, print a line for each round."""
-    from rich.console import Console
-    from rich.text import Text
-
-    console, printed = Console(stderr=True), set()
-    with console.status(race.stage) as status:
-
-        def show() -> None:
-            first = [] if race.timed else race.leaders()[:2]  # new seeds may have changed their order
-            leaders = ", ".join(f"{each.title} {speedup:.1f}x" for each, speedup in first)
-            line = f"{race.stage}, {max(race.track.left_s(), 0) / 60:.0f} min left{leaders and f'; leading: {leaders}'}"
-            status.update(Text(line))
-            if not console.is_terminal and race.stage not in printed:
-                printed.add(race.stage)
-                say(line)
-
-        race.track.on_result = show
-        yield
-
-
 def _length(answer: "Answer | Guess") -> tuple[float, bool]:
     """Return the real run's gradients per machine, and whether that is only a default."""
-    from distsgd.runner.racing.candidates import ALONE, PERIOD
+    from distsgd.core.choosing import FEWEST_ROUNDS
 
-    task, limits, winner = answer.task, answer.race.limits, answer.winner
+    task, limits, winner = answer.race.task, answer.race.limits, answer.winner
     reached = getattr(answer, "means", {}).get(winner)
     if limits.seconds:
-        return limits.real_steps(answer.pace), False
-    steps = task.real.steps * (task.config.nodes if winner.method == ALONE and not limits.steps else 1)
+        return limits.real_steps(answer.race.step(winner)), False
+    steps = task.real.steps * (task.config.nodes if winner.is_alone and not limits.steps else 1)
     if task.has_typed("steps", "epochs", "tokens"):
         return steps, False
     if reached and not task.is_stand_in:
         return reached.steps, False
-    return max(steps, FEWEST_ROUNDS * (winner.get(PERIOD) or 0)), True
+    return max(steps, FEWEST_ROUNDS * (winner.choice.period or 0)), True
 
 
 def _print(answer: "Answer | Guess", table_format: Format) -> None:
+    from distsgd.runner.planning.memory import WITH_OFFLOAD
     from distsgd.runner.racing import usage
     from distsgd.runner.racing.loop import training_loop
 
-    task, (steps, is_default), outlook = answer.task, _length(answer), answer.track.outlook(answer.winner)
-    winner = answer.winner.but({"offload": True}) if answer.needs_offload else answer.winner
+    race, task, winner, sentence = answer.race, answer.race.task, answer.winner, answer.advice()
+    (steps, is_default), (_, footprint, outlook) = _length(answer), race.demands(winner)
+    if footprint.fit(race.limits.gpu_bytes) == WITH_OFFLOAD:
+        winner = replace(winner, choice=replace(winner.choice, offload=True))
+        sentence += " It fits into a GPU only with offload=true."
+    if race.none_fits:
+        sentence = f"{race.none_fits} With enough memory: {sentence}"
+    if not race.is_finished:
+        sentence = f"Provisional: {sentence} The time ended in round {race.round} of 3. Repeat the command to continue."
     command, code = usage.command(task, winner, steps, outlook), training_loop(task, winner, steps, outlook)
     table = text_of(answer.table(), table_format)
     if table_format == Format.json:
-        parts = {"recommendation": answer.sentence(), "provisional": not answer.race.is_finished, "command": command}
+        parts = {"recommendation": sentence, "provisional": not race.is_finished, "command": command}
         parts |= {"own_loop": usage.own_loop(task, winner, outlook), "code": code}
         typer.echo(json.dumps(parts | json.loads(table), indent=2))
         return
-    lines = [prose(answer.sentence(), table_format), f"    {command}"]
+    lines = [prose(sentence, table_format), f"    {command}"]
     if is_default:
         lines.append("Its length is only a default. Give your own with steps=, epochs= or --hours.")
     if not (task.is_text or task.has_typed("model")):

@@ -3,39 +3,71 @@
 import math
 from pathlib import Path
 from statistics import fmean, stdev
+from typing import Any
 
 import matplotlib as mpl
 from matplotlib.figure import Figure
 
+from distsgd.core import choosing
+from distsgd.core.choosing import CLEAR, Choice
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.caveats import caveats
 from distsgd.runner.cluster.codecs import described
 from distsgd.runner.identity import chosen
 from distsgd.runner.planning import memory
 from distsgd.runner.planning.plan import speed
-from distsgd.runner.racing.candidates import ALONE, SHARES, Candidate
+from distsgd.runner.racing.candidates import Candidate, kind_of
 from distsgd.runner.racing.ladder import Point
-from distsgd.runner.racing.race import TOO_BIG, TOO_LARGE, TOO_SLOW, Final, Race
+from distsgd.runner.racing.race import SEEDS, Race
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.report.labels import Labels
 from distsgd.runner.report.looks import STYLE, add_legend, show_spent
-from distsgd.runner.runs.metrics import bytes_written
 
-CLEAR = 1.1  # a smaller lead is within the error of a race
+
+class Guess:
+    """The answer before a race has one: what `"auto"` would choose within the user's limits."""
+
+    def __init__(self, race: Race) -> None:
+        self.race, self.alone, self.facts = race, race.alone, race.task.facts(race.real_steps)
+        self.known = {each.choice: each for each in choosing.ranked(self.facts)}
+        usable = (each for each in race.admitted(race.real_steps) if not race.objection(each))
+        self.best = next((each for each in usable if each.choice in self.known), race.alone)
+        self.winner = self.best if not self.best.is_alone and self.known[self.best.choice].pays else race.alone
+
+    def advice(self) -> str:
+        return f'Use {self.winner.title}. This follows from the rules of "auto", not yet from your data.'
+
+    def table(self) -> Table:
+        columns = [
+            Column("method", "method"),
+            Column("step_s", "step (ms)", "milliseconds"),
+            Column("speedup", "expected speed-up"),
+        ]
+        rows = []
+        for each in dict.fromkeys([self.winner, self.best, self.alone]):
+            speedup = "1" if each.is_alone else self.known[each.choice].in_words
+            rows.append([Cell(each.title), Cell(self.race.step(each).seconds), Cell(speedup)])
+        notes = ["The speed-up is over one machine, to the same loss and without failures. No race has confirmed it."]
+        if unknown := sorted({*self.race.methods} - {choice.method for choice in self.known}):
+            notes.append(f'The rules of "auto" do not know {", ".join(unknown)}.')
+        title = f"Estimates for {self.facts.total_steps:,} steps on {self.facts.workers} machines"
+        return Table(title, columns, rows, [*notes, *self.race.task.notes()])
 
 
 class Answer:
-    def __init__(self, race: Race, final: Final) -> None:
-        self.race, self.task, self.track = race, race.task, race.track
-        self.seconds = {each: [x.seconds if x else math.inf for x in points] for each, points in final.items()}
-        self.means = {each: _mean([*filter(None, points)]) for each, points in final.items() if all(points)}
-        self.ranked = sorted(final, key=lambda each: fmean(self.seconds[each]))
-        several = [each for each in self.ranked if each in self.means and each != race.alone]
-        self.eligible = [each for each in several if race.limits.allow(self.means[each]) and race.track.fits(each)]
-        self.winner = next((each for each in self.eligible if self.beats(each, race.alone)), race.alone)
-        plain = race.allreduce
-        if plain in self.eligible and self.beats(plain, race.alone) and fmean(self.ratios(self.winner, plain)) < CLEAR:
-            self.winner = plain  # it has nothing to tune
+    """A winner beats one machine with every seed, and clearly on average. So must it beat plain AllReduce."""
+
+    def __init__(self, race: Race) -> None:
+        self.race, self.task = race, race.task
+        self.seconds = {each: [x.seconds if x else math.inf for x in points] for each, points in race.times.items()}
+        self.means = {each: _mean([*filter(None, points)]) for each, points in race.times.items() if all(points)}
+        self.ranked = sorted(race.times, key=lambda each: fmean(self.seconds[each]))
+        self.plain = next((each for each in self.ranked if each.choice == Choice()), None)
+        self.eligible = [x for x in self.ranked if x in self.means and not x.is_alone and not race.objection(x)]
+        winners = [each for each in self.eligible if self.beats(each, race.alone)]
+        self.winner = winners[0] if winners else race.alone
+        if self.plain and self.plain in winners and fmean(self.ratios(self.winner, self.plain)) < CLEAR:
+            self.winner = self.plain  # it has nothing to tune
 
     def ratios(self, one: Candidate, other: Candidate) -> list[float]:
         """Return how many times as fast `one` is as `other`, by seed."""
@@ -44,66 +76,36 @@ class Answer:
     def beats(self, one: Candidate, other: Candidate) -> bool:
         return min(ratios := self.ratios(one, other)) > 1 and fmean(ratios) >= CLEAR
 
-    @property
-    def needs_offload(self) -> bool:
-        """Whether the winner fits into a GPU only with offload."""
-        return self.track.needs_offload(self.winner)
-
-    @property
-    def pace(self) -> Point:
-        """A run that gives the winner's time per step. A winner that missed the target is always "one machine"."""
-        return self.means.get(self.winner) or self.race.reference[-1]
-
-    def sentence(self) -> str:
-        advice = self._advice()
-        if warning := self.race.track.none_fits:
-            advice = f"{warning} With enough memory: {advice}"
-        if self.race.is_finished:
-            return advice
-        untried = ", ".join(sorted(self.race.untried))
-        missing = f", without {untried}" if untried else ""
-        return f"Provisional{missing}: {advice} {self.race.progress}"
-
-    def _advice(self) -> str:
-        alone, allreduce, nodes = self.race.alone, self.race.allreduce, self.task.config.nodes
+    def advice(self) -> str:
+        alone, nodes = self.race.alone, self.task.config.nodes
         if self.winner != alone:
-            others = [self._against(self.winner, each) for each in (alone, allreduce) if each != self.winner]
+            others = [self._against(self.winner, each) for each in (alone, self.plain) if each and each != self.winner]
             is_given = self.task.has_typed("optimizer") or self.task.pretrained_optimizer
-            settings = [] if is_given else [f"optimizer={self.winner.optimizer}"]
-            settings += ["offload=true"] if self.needs_offload else []
-            used = f"{self.winner.title} with {' '.join(settings)}" if settings else self.winner.title
-            return f"Use {used}: it is {' and '.join(others)}."
-        why = f"no method on {nodes} machines reached its loss within the limits"
+            optimizer = "" if is_given else f" with optimizer={self.winner.optimizer}"
+            return f"Use {self.winner.title}{optimizer}: it is {' and '.join(others)}."
         if best := next(iter(self.eligible), None):
             why = f"the best that raced on {nodes} machines, {best.title}, is only {self._against(best, alone)}"
             why += ", and it must win with every seed" if fmean(self.ratios(best, alone)) >= CLEAR else ""
-        elif alone not in self.means:
+        elif alone in self.means:
+            why = f"no method on {nodes} machines reached its loss within the limits"
+        else:
             return "There is no winner, because even one machine missed the target. Add --minutes, or raise --target."
-        longest = self.race.longest_interval
-        is_slow = 4 * min(SHARES.values()) * self.task.sync_steps > longest  # workers wait a fifth of the time
-        if is_slow or TOO_LARGE in self.race.dropped.values():
-            return (
-                f"Use one machine for a short run: {why}. A long run may gain from periods above {longest} steps, "
-                "but this race was too short to try them; add --minutes."
-            )
         return f"Use one machine: {why}."
 
     def _against(self, one: Candidate, other: Candidate) -> str:
-        name = "AllReduce" if other == self.race.allreduce else other.title
+        name = "AllReduce" if other == self.plain else other.title
         if other not in self.means:
             missed, seeds = self.seconds[other].count(math.inf), len(self.seconds[other])
             return f"more reliable than {name}, which missed the target with {missed} of {seeds} seeds"
         ratios = self.ratios(one, other)
-        spread = (
-            f"{_short(min(ratios))} to {_short(max(ratios))} over {len(ratios)} seeds" if ratios[1:] else "one seed"
-        )
-        return f"{_short(self.means[other].seconds / self.means[one].seconds)} times as fast as {name} ({spread})"
+        spread = f"{min(ratios):.3g} to {max(ratios):.3g} over {len(ratios)} seeds" if ratios[1:] else "one seed"
+        return f"{self.means[other].seconds / self.means[one].seconds:.3g} times as fast as {name} ({spread})"
 
     @property
     def title(self) -> str:
         config = self.task.config
         links = speed(config.cluster["inter"]["bandwidth"])
-        where = f"{config.nodes} machines with {links} links" + (" and failures" if self.race.track.hazard else "")
+        where = f"{config.nodes} machines with {links} links" + (" and failures" if self.race.limits.hazard else "")
         return f"Simulated time to a loss of {self.race.target:.3f} on {where}"
 
     def table(self) -> Table:
@@ -113,125 +115,85 @@ class Answer:
             Column("steps", "steps", "count", spare=1),
             Column("bytes_sent", "sent per machine", "bytes", spare=1),
             Column("lr", "learning rate", "count"),
-            *memory.columns(gpu_bytes := self.race.track.gpu_bytes),
+            *memory.columns(gpu_bytes := self.race.limits.gpu_bytes),
         ]
-        if self.race.track.hazard:
+        if self.race.limits.hazard:
             columns += [Column("lost_to_failures", "lost to failures (%)", "share"), Column("strategy", "strategy")]
-        rows, footprints = [], {each: self.race.track.footprint(each) for each in self.ranked}
+        rows, footprints = [], []
         for each in self.ranked:
-            mean, seconds = self.means.get(each), self.seconds[each]
+            mean, seconds, (_, footprint, outlook) = self.means.get(each), self.seconds[each], self.race.demands(each)
             time = Cell(fmean(seconds), stdev(seconds) if mean and seconds[1:] else None, len(seconds))
-            rest = (round(mean.steps), mean.bytes_sent) if mean else (None, None)
-            rows.append([Cell(each.title), time, *map(Cell, rest), Cell(each.lr)])
-            rows[-1] += map(Cell, memory.values(footprints[each], gpu_bytes))
-            if outlook := self.race.track.outlook(each):
-                rows[-1] += [Cell(1 - outlook.share), Cell(outlook.setting)]
-        on_memory = memory.notes([(each.title, footprint) for each, footprint in footprints.items()], gpu_bytes)
-        return Table(self.title, columns, rows, [*self._grounds(), *on_memory, *self._omissions()])
+            values = [round(mean.steps), mean.bytes_sent] if mean else [None, None]
+            rest = [each.lr, *memory.values(footprint, gpu_bytes)]
+            rest += [1 - outlook.share, outlook.setting] if outlook else []
+            rows.append([Cell(each.title), time, *map(Cell, values), *map(Cell, rest)])
+            footprints.append((each.title, footprint))
+        notes = [*self._on_the_race(), *self._assumptions(), *memory.notes(footprints, gpu_bytes)]
+        return Table(self.title, columns, rows, notes)
 
-    def _grounds(self) -> list[str]:
-        task, config, notes = self.task, self.task.config, []
-        if not self.race.timed:
+    def _on_the_race(self) -> list[str]:
+        race, notes = self.race, []
+        if not race.is_finished:
             notes.append("The times are estimates from short runs with one seed.")
-        if self.winner != self.race.alone and (others := [each for each in self.eligible if each != self.winner]):
+        if self.winner != race.alone and (others := [each for each in self.eligible if each != self.winner]):
             if self.beats(self.winner, others[0]):
                 notes.append(f"The winner is {self._against(self.winner, others[0])}.")
             else:
                 notes.append(f"The race cannot tell the winner from {others[0].title}: either will do.")
         if len(self.means) < len(self.ranked):
             notes.append("Never means that a seed diverged, or missed the target in twice the steps of one machine.")
-        shared = self.race.alone.optimizer
+        notes += [f"{each.title} {why}." for each in self.ranked if (why := race.objection(each))]
+        reasons: dict[str, list[str]] = {}
+        for kind in sorted({*race.left_out} - {kind_of(each.choice) for each in self.ranked}):
+            reasons.setdefault(race.left_out[kind], []).append(kind)
+        notes += [f"{', '.join(kinds)}: {why}." for why, kinds in reasons.items()]
+        longest = race.length // choosing.FEWEST_ROUNDS
+        notes.append(f"A long run may gain from periods above {longest} steps. More --minutes may allow them.")
+        folder = Path(self.task.config.results_dir) / "runs/race"
+        return [*notes, f"No other method was tried; --methods chooses any. The runs are in {folder}."]
+
+    def _assumptions(self) -> list[str]:
+        task, config, shared = self.task, self.task.config, self.race.alone.optimizer
         model = f"model={chosen(config, 'model')} with {task.parameters:,} parameters"
-        notes.append(f"All trained {model}, batch_size={config.batch_size} and optimizer={shared}.")
+        notes = [f"All trained {model}, batch_size={config.batch_size} and optimizer={shared}."]
         notes += [f"Only {x.title} used optimizer={x.optimizer}." for x in self.ranked if x.optimizer != shared]
-        if task.is_stand_in and not task.pretrained_optimizer:
-            notes.append(
-                f"Your model is {task.shrinkage:,.{1 if task.shrinkage < 10 else 0}f} times as large. Only its time "
-                "and message size were used, so tune its learning rate yourself."
-            )
-        if task.is_stand_in and self.winner.get("compression") == "power_sgd":
+        notes += task.notes()
+        if task.is_stand_in and self.winner.choice.compression == "power_sgd":
             notes.append("A small model can flatter PowerSGD by a fifth, so also try the next method in the table.")
-        notes += [*task.notes(), *self._real_run()]
-        if (alone := self.means.get(self.race.alone)) and (together := self.means.get(self.race.allreduce)):
-            notes.append(
-                f"On infinitely fast links, AllReduce would be {_short(alone.steps / together.steps)} times as fast as "
-                "one machine. Longer runs usually gain more and allow longer periods."
-            )
-        if hazard := self.race.track.hazard:
+        if self.race.limits.seconds:
+            batch = task.real.batch_size * (1 if self.winner.is_alone else config.nodes)
+            epochs = self.race.limits.real_steps(self.race.step(self.winner)) * batch / task.real.samples
+            notes.append(f"Your hours are enough for {epochs:,.1f} epochs." + " That may overfit." * (epochs > 100))
+        if hazard := self.race.limits.hazard:
             notes += ["The runs had no failures. Their times include what the better strategy loses on average."]
             notes += hazard.notes()
         ping_ms = 2e3 * config.cluster["inter"]["latency_s"]
         ping = "the regions' ping times" if config.cluster.get("regions") else f"a ping time of {ping_ms:g} ms"
-        notes.append(f"The clock assumes {ping}. It leaves out the optimizer's step.")
-        notes.append(described(make.cost(config)))
+        notes += [f"The clock assumes {ping}. It leaves out the optimizer's step.", described(make.cost(config))]
         return notes + [f"{note}." for note in caveats(config)]
 
-    def _real_run(self) -> list[str]:
-        (larger, share), notes = self.task.real_batch(), []
-        if self.task.is_stand_in and larger >= 2:
-            notes.append(
-                f"The real run's batches are {larger:.0f} times as large as the raced ones. If doubling them would "
-                "hardly save steps on one machine, then more machines will not pay either."
-            )
-        if self.race.limits.seconds and self.winner in self.means:
-            machines = 1 if self.winner == self.race.alone else self.task.config.nodes
-            epochs = self.race.limits.real_steps(self.means[self.winner]) * machines * share
-            notes.append(f"Your hours are enough for {epochs:,.1f} epochs." + " That may overfit." * (epochs > 100))
-        return notes
-
-    def _omissions(self) -> list[str]:
-        race, track, notes = self.race, self.race.track, []
-        raced = {heat.candidate for heat in track.results}
-        methods = {each.method for each in raced}
-        if lost := sorted(methods - {each.method for each in self.ranked}):
-            notes.append(f"These {'lost in the first rounds' if race.timed else 'are behind'}: {', '.join(lost)}.")
-        for reason in (TOO_SLOW, TOO_LARGE):
-            names = sorted({each.method for each, why in race.dropped.items() if why == reason} - methods)
-            if names:
-                notes.append(f"These were not raced, because they {reason}: {', '.join(names)}.")
-        too_big = {
-            f"optimizer={each.optimizer}" if each.method == ALONE else each.title: track.footprint(each).offloaded_bytes
-            for each, why in race.dropped.items()
-            if why == TOO_BIG
-        }
-        if too_big:
-            listed = ", ".join(f"{name} {bytes_written(nbytes)}" for name, nbytes in sorted(too_big.items()))
-            notes.append(f"These were not raced, because they {TOO_BIG}: {listed}.")
-        if over := [each.title for each, mean in self.means.items() if not race.limits.allow(mean)]:
-            notes.append(f"These rows {TOO_LARGE}: {', '.join(over)}.")
-        notes += [f"{name}: {why}" for name, why in {x.method: why for x, why in track.problems.items()}.items()]
-        notes.append("No other method was tried; --methods chooses any.")
-        folder = Path(self.task.config.results_dir) / "runs/race"
-        return [*notes, f"The {len(track.results)} runs of {len(raced)} candidates are in {folder}."]
-
     def figure(self) -> Figure:
-        results = {heat: point for heat, point in self.race.track.results.items() if point.loss < math.inf}
         colours = Labels(["method"], [(each.title,) for each in self.ranked]).colours
+        seeds = SEEDS if self.race.is_finished else (0,)
         with mpl.rc_context(STYLE):
             drawn = Figure(figsize=(6.4, 4.6), layout="constrained")
             axis = drawn.subplots()
             for each in self.ranked:
-                points = [point for heat, point in results.items() if heat.candidate == each]
-                means = [_mean([x for x in points if x.steps == steps]) for steps in sorted({x.steps for x in points})]
-                colour = "black" if each.method == ALONE else colours[each.title,]
-                axis.plot([x.seconds for x in means], [x.loss for x in means], "o-", color=colour, label=each.title)
-                if each in self.means:
-                    axis.plot(self.means[each].seconds, self.race.target, "|", markersize=12, color=colour)
-            lowest, highest = min(point.loss for point in results.values()), axis.get_ylim()[1]
-            reach = max(self.race.target - lowest, self.race.reference[-2].loss - lowest)
-            axis.set_ylim(lowest - 0.2 * reach, min(highest, self.race.target + 4 * reach))  # show the crossings
-            rest = [point for heat, point in results.items() if heat.candidate not in self.ranked]
-            axis.scatter([x.seconds for x in rest], [x.loss for x in rest], 9, color="0.75", label="other candidates")
+                look: dict[str, Any] = {
+                    "color": colours[each.title,],
+                    "linestyle": "--" if each.is_alone else "-",
+                    "linewidth": 1,
+                }
+                for seed in seeds:
+                    points = sorted(x for x in self.race.points.get((each, seed), []) if x.loss < math.inf)
+                    label = each.title if seed == seeds[0] else None
+                    axis.plot([x.seconds for x in points], [x.loss for x in points], marker=".", label=label, **look)
             axis.axhline(self.race.target, color="0.4", linewidth=0.8, linestyle=":", label="target")
             show_spent(axis, None, logarithmic=True)
             axis.set(xlabel="simulated time (s)", ylabel="held-out loss")
-            add_legend(drawn, [axis], f"{self.title}. Each point is the end of a run, averaged over its seeds.")
+            add_legend(drawn, [axis], f"{self.title}. Each point is the end of a run, and each line is a seed.")
         return drawn
 
 
 def _mean(points: list[Point]) -> Point:
     return Point(*map(fmean, zip(*points, strict=True)))
-
-
-def _short(ratio: float) -> str:
-    return f"{ratio:.0f}" if ratio >= 10 else f"{ratio:.1f}" if ratio >= 1.5 else f"{ratio:.2f}"

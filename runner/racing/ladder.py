@@ -65,16 +65,3 @@ def reaching(points: Sequence[Point], loss: float) -> Point | None:
     if not kept or kept[-1].loss > loss:
         return None
     return kept[0] if kept[0].loss <= loss else at_loss(kept, loss)
-
-
-def next_length(points: Sequence[Point], loss: float, first: int, longest: int) -> int | None:
-    """Return the steps of the next run, or None once two runs enclose the loss or no length is left."""
-    if not points:
-        return first
-    if min(points).loss <= loss:
-        steps = int(min(points).steps) // 2
-    elif all(loss < point.loss < math.inf for point in points):
-        steps = int(max(points).steps) * 2
-    else:
-        return None
-    return steps if SHORTEST <= steps <= longest else None

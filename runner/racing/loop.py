@@ -4,7 +4,7 @@ from typing import Any
 
 from distsgd.runner.planning.surviving import Outlook
 from distsgd.runner.racing import usage
-from distsgd.runner.racing.candidates import ALONE, Candidate
+from distsgd.runner.racing.candidates import Candidate
 from distsgd.runner.racing.task import Task
 from distsgd.runner.schema import Node
 
@@ -15,13 +15,13 @@ TRAINED = "weights = [p for p in model.parameters() if p.requires_grad]"
 def training_loop(task: Task, winner: Candidate, steps: float, outlook: Outlook | None = None) -> str | None:
     """Return code that needs `model` and `next_loss()`, or None if the winner cannot run in a user's loop."""
     alone = "optimizer = distsgd.DistributedOptimizer(optimizer, model)"
-    if not (wrapping := alone if winner.method == ALONE else usage.own_loop(task, winner, outlook)):
+    if not (wrapping := alone if winner.is_alone else usage.own_loop(task, winner, outlook)):
         return None
     backward = ["next_loss().backward()"]
     if (parts := winner.parts) > 1:
         last = f"(next_loss() / {parts}).backward()"
         backward = ["with optimizer.no_sync():", f"    for _ in range({parts - 1}):", f"        {last}", last]
-    needs_loss = winner.method.endswith("lsgd")  # it chooses its leader by the loss
+    needs_loss = winner.choice.method.endswith("lsgd")  # it chooses its leader by the loss
     if needs_loss:
         backward = ["(loss := next_loss()).backward()"]
     body = [*backward, f"optimizer.step({'loss=loss' * needs_loss})", "optimizer.zero_grad()"]

@@ -1,34 +1,35 @@
-"""The rounds of a race: tune one machine, drop the slower candidates twice, and time the rest with new seeds.
+"""A race is a few ordinary sweeps, in three rounds.
 
-Baseline  If its held-out loss stops falling, the target comes from a shorter run. All methods use its optimizer, so
-          none wins by having a better one. Only a method from --methods that needs its own optimizer keeps it.
-Round 1   The candidates train for a quarter of the baseline's steps. Each accumulated gradient counts as a step.
-          The bandwidth sets their periods and compression.
-Round 2   The best six train twice as long. The best three also try other rates, periods, outer momenta and densities.
-Round 3   A method that misses the target with a higher rate than the baseline's runs again with half of it. The time
-          to the target is interpolated between a run that misses it and one twice as long that reaches it.
+1. `lr=tune` chooses one machine's optimizer and rate. Its runs of several lengths set the target loss.
+2. `lr=tune` chooses each candidate's rate. All have one machine's optimizer, so none wins by having a better one.
+3. The best three, AllReduce and one machine train with new seeds, for twice as long each time, until they reach it.
+   One that misses it with a higher rate than one machine's tries half of that rate.
 
-This is successive halving. A library would not shorten it, because a longer run here is a new run with its own
-schedule, and the run folders already remember everything.
-
-No decision depends on the clock. So a race that ran out of time makes the same decisions when it is repeated, finds
-their runs finished, and goes on from there.
+No decision depends on the clock. So a repeated command asks for the same runs, finds them finished, and goes on.
 """
 
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from itertools import chain, takewhile, zip_longest
+from functools import cache, cached_property
 
-from distsgd.runner.errors import ConfigError, require
+from distsgd.core.choosing import Choice
+from distsgd.runner.errors import ConfigError, DistsgdError, InterruptedRunError, require
+from distsgd.runner.planning import memory
+from distsgd.runner.planning.surviving import Hazard
 from distsgd.runner.racing import ladder
-from distsgd.runner.racing.candidates import ALONE, PERIOD, SHORTEST, Candidate, field, power_of_two, variations
+from distsgd.runner.racing.candidates import Candidate, is_new, kind_of, power_of_two, proposed
+from distsgd.runner.racing.demands import Demands, demands_of
 from distsgd.runner.racing.ladder import Point
-from distsgd.runner.racing.track import Heat, OutOfTimeError, Track
+from distsgd.runner.racing.lines import Line, Result
+from distsgd.runner.racing.task import Task
 
-TOO_SLOW, TOO_LARGE = "take longer per sample than one machine", "send more than --gigabytes"
-TOO_BIG = "need more than --gpu-memory"
-Final = dict[Candidate, list[Point | None]]  # where each reaches the target, by seed
+SEEDS = (1, 2, 3)  # of round 3
+FINALISTS = 3
+MOST_RATES = 4  # in round 2, which starts from one machine's rate
+TOO_SLOW, TOO_LARGE = "takes longer per sample than one machine", "sends more than --gigabytes"
+STEPS_PER_MINUTE = 240  # a minute pays for so many steps of the race's length, divided by the number of machines
+Times = dict[Candidate, list[Point | None]]  # where each reaches the target, by seed
 
 
 @dataclass(frozen=True)
@@ -37,217 +38,168 @@ class Limits:
     seconds: float | None = None  # of the real run
     steps: int | None = None  # of the real run
     bytes_sent: float | None = None  # per machine, in the real run
+    gpu_bytes: float | None = None
+    hazard: Hazard | None = None
 
-    def real_steps(self, point: Point) -> float:
-        """Return the length of the real run, for a method that reaches the target at this point."""
-        return self.seconds * point.steps / point.seconds if self.seconds else self.steps or point.steps
+    def real_steps(self, step: Point) -> float:
+        """Return the length of the real run for a method with this step. It is 0 if the user has given none."""
+        return self.seconds / step.seconds if self.seconds else self.steps or 0
 
-    def allow(self, point: Point) -> bool:
-        return self.bytes_sent is None or self.real_steps(point) * point.bytes_sent / point.steps <= self.bytes_sent
+
+def length_for(minutes: float, nodes: int) -> int:
+    """Return the steps of round 2. They are a power of two, so that a longer race can use a shorter one's runs."""
+    return 1 << int(math.log2(min(4096, max(64, STEPS_PER_MINUTE * minutes / nodes))))
 
 
 class Race:
-    """`length` is the number of steps in the second round. One machine sets the target with twice as many."""
+    """`length` is the number of steps in round 2."""
 
-    seeds: Sequence[int] = (1, 2, 3)  # of the final; seed 0 chooses the finalists
-    semifinalists, finalists = 6, 3
-
-    def __init__(self, track: Track, length: int, limits: Limits, methods: Sequence[str] = ()) -> None:
-        self.track, self.task, self.limits, self.methods = track, track.task, limits, methods
-        given = limits.seconds / self.task.gradient_s if limits.seconds else limits.steps
-        self.real_steps = given or self.task.real.steps
+    def __init__(self, task: Task, length: int, limits: Limits, methods: Sequence[str] = ()) -> None:
+        self.task, self.limits, self.methods = task, limits, methods
+        given = limits.seconds / task.gradient_s if limits.seconds else limits.steps
+        self.real_steps = given or task.real.steps
         self.length = min(length, max(4 * ladder.SHORTEST, power_of_two(given or length)))
-        self.is_finished = False
-        self.timed: Final = {}  # the final, as far as its seeds are complete
-        self.stage, self.target = "tuning one machine", math.nan
-        self.reference: list[Point] = []  # one machine's runs
-        self.dropped: dict[Candidate, str] = {}
-        self.untried: set[str] = set()  # methods for which there was no time
-        self.alone = Candidate(ALONE, "", 0)
-        self.allreduce = replace(self.alone, method="allreduce")
+        self.alone = max(task.optimizers, key=lambda each: each.optimizer == "adamw_matrices")
+        self.round, self.target, self.is_finished = 1, math.nan, False
+        self.points: dict[tuple[Candidate, int], list[Point]] = {}  # by seed
+        self.times: Times = {}
+        self.left_out: dict[str, str] = {}  # why, by kind
+        self._demands = cache(lambda each: demands_of(task, each, limits.hazard, limits.gpu_bytes))
 
-    def run(self) -> Final:
-        """Return the final. If the time ends, return what is known by then, which may be nothing."""
-        try:
-            final = self._rounds()
-        except OutOfTimeError:
-            self.untried -= {heat.candidate.method for heat in self.track.results}
-            return self.timed or self._standings()
-        self.is_finished = True
-        return final
-
-    def _standings(self) -> Final:
-        """Estimate the leaders' times to the target from their longest runs."""
-        if not (leaders := [each for each, _ in self.leaders()]):
-            return {}
-        self.allreduce = next((each for each in leaders if each.title == "allreduce"), self.allreduce)
-        alone = ladder.at_loss(self.reference, self.target)
-        standings: Final = {self.alone: [alone]}
-        for each in (*leaders[: self.finalists], self.allreduce):
-            standings[each] = [None]
-            if speedup := self.speedup(last := self.points(each)[-1]):
-                factor = alone.seconds / speedup / last.seconds
-                standings[each] = [
-                    Point(factor * last.steps, factor * last.seconds, factor * last.bytes_sent, self.target)
-                ]
-        return standings
-
-    def _rounds(self) -> Final:
-        self._tune_one_machine()
+    def run(self, sweep: Callable[[Sequence[Line]], list[Result]], tell: Callable[[str], None]) -> None:
+        """Race to the end. If this is interrupted, `times` has what is known by then, which may be nothing."""
+        self._sweep = sweep
+        self.left_out.clear()
+        tell("round 1 of 3: tuning one machine")
         self._set_target()
-        self.stage = "round 1 of 3"
-        plain = [replace(self.alone, method="allreduce").times_lr(factor) for factor in (1, 2)]
-        self.allreduce = [*self._round(plain, self.length // 2), *plain][0]
-        starters = self._starters()
-        self.untried = {each.method for each in starters}
-        best = self._round(starters, self.length // 2)
-        self.stage, self.untried = "round 2 of 3", set()
-        best = self._round(_one_of_each(best)[: self.semifinalists], self.length) or _one_of_each(best)
-        for count in (self.finalists, 1):  # the leader gets a second change
-            changed = zip_longest(*(variations(each, self.longest_interval) for each in _one_of_each(best)[:count]))
-            more = [each for each in chain(*changed) if each is not None and self._admits(each)]
-            best = self._round([*best, *more], self.length) or best
-        finalists = _one_of_each(best)[: self.finalists]
-        self.allreduce = next((each for each in finalists if each.title == "allreduce"), self.allreduce)
-        return self._with_lower_rates(self._final([*dict.fromkeys([*finalists, self.allreduce, self.alone])]))
+        self.round = 2
+        candidates = [*self.admitted(self.length)]
+        tell(f"round 2 of 3: tuning {len(candidates)} candidates")
+        self._estimate_times(candidates)
+        self.round = 3
+        tell(f"round 3 of 3: {', '.join(each.title for each in self.times)}")
+        self.times, self.is_finished = self._final(), True
 
-    @property
-    def progress(self) -> str:
-        when = "in" if self.reference else "while"
-        return f"The time ended {when} {self.stage}. Repeat the command to continue."
+    def demands(self, candidate: Candidate) -> Demands:
+        return self._demands(replace(candidate, lr=None))
 
-    def points(self, candidate: Candidate, seed: int = 0) -> list[Point]:
-        results = self.track.results.copy()  # other threads add to it
-        return sorted(point for heat, point in results.items() if (heat.candidate, heat.seed) == (candidate, seed))
+    def step(self, candidate: Candidate) -> Point:
+        """Return the time and the bytes of one gradient, with the time that failures cost."""
+        return (demands := self.demands(candidate)).with_failures(demands.step)
 
-    def speedup(self, point: Point) -> float:
-        """Return how many times longer one machine needs for this run's loss."""
-        return ladder.at_loss(self.reference, point.loss).seconds / point.seconds if point.loss < math.inf else 0.0
+    @cached_property
+    def none_fits(self) -> str | None:
+        """A warning if even one machine's training is too large for a GPU. All may race then."""
+        if (gpu_bytes := self.limits.gpu_bytes) is None:
+            return None
+        least = min(self.demands(each).footprint.offloaded_bytes for each in self.task.optimizers)
+        return memory.none_fits(least, gpu_bytes) if least > gpu_bytes else None
 
-    def leaders(self) -> list[tuple[Candidate, float]]:
-        """Return the best candidate of each kind so far, with its speed-up. The longest runs count first."""
-        results = self.track.results.copy().items() if self.reference else ()
-        heats = [(heat.steps, self.speedup(point), heat.candidate) for heat, point in results if heat.seed == 0]
-        heats.sort(key=lambda each: each[:2])
-        speedups = {candidate: speedup for _, speedup, candidate in heats}
-        return [
-            (each, speedups[each]) for each in _one_of_each(heat[2] for heat in heats[::-1]) if each.method != ALONE
-        ]
+    def objection(self, candidate: Candidate) -> str | None:
+        """Say why the user cannot use this candidate, if there is a reason."""
+        try:
+            step, limits = self.step(candidate), self.limits
+        except InterruptedRunError:
+            raise
+        except DistsgdError as error:
+            return f"cannot run: {error}"
+        if limits.bytes_sent and limits.real_steps(step) * step.bytes_sent > limits.bytes_sent:
+            return TOO_LARGE
+        if not (self.none_fits or self.demands(candidate).footprint.fits(limits.gpu_bytes)):
+            return "needs more than --gpu-memory"
+        return None
 
-    @property
-    def longest_interval(self) -> int:
-        return max(SHORTEST, self.length // 4)
-
-    def _tune_one_machine(self) -> None:
-        """Double or halve each optimizer's learning rate until the loss stops falling."""
-        optimizers = self.task.optimizers()
-        self.dropped |= {each: TOO_BIG for each in optimizers if not self.track.fits(each)}
-        fresh = [each.times_lr(factor) for each in optimizers if each not in self.dropped for factor in (2, 4)]
-        losses: dict[Candidate, float] = {}
-        while fresh and len(losses) < 20:
-            losses |= zip(
-                fresh,
-                (point.loss for point in self._needed([Heat(each, 2 * self.length) for each in fresh])),
-                strict=True,
-            )
-            ranked = sorted(losses, key=lambda each: (losses[each], each.lr))
-            best = {each.optimizer: each for each in reversed(ranked)}.values()
-            fresh = [new for each in best for new in (each.times_lr(2), each.times_lr(0.5)) if new not in losses]
-        self.alone = ranked[0]
+    def admitted(self, steps: float) -> Iterator[Candidate]:
+        """Yield the candidates for a run of so many steps, the most promising first. AllReduce is always one."""
+        entered: list[Choice] = []
+        for choice in proposed(self.task.facts(steps), self.task.most_parts, self.methods):
+            may_mend = self.left_out.get(kind_of(choice), TOO_SLOW) in (TOO_SLOW, TOO_LARGE)  # with another period
+            if not (may_mend and is_new(choice, entered)):
+                continue
+            why = self.objection(candidate := self.task.entrant(choice, self.alone))
+            if not why and self.step(candidate).seconds >= self.task.config.nodes * self.task.gradient_s:
+                why = TOO_SLOW
+            if why:
+                self.left_out[kind_of(choice)] = why
+            if not why or choice == Choice():
+                entered.append(choice)
+                yield candidate
 
     def _set_target(self) -> None:
-        lengths = (self.length * 2**power // 4 for power in (4, 3, 2, 1, 0))
-        reference = ladder.improving(points := self._needed([Heat(self.alone, steps) for steps in lengths]))
+        optimizers = [each for each in self.task.optimizers if not self.objection(each)] or self.task.optimizers
+        tuned = self._train((each, 2 * self.length, 0) for each in optimizers)
+        self.alone = min(tuned, key=lambda each: self.points[each, 0][0].loss, default=self.alone)
+        self._train((self.alone, self.length * 2**power // 4, 0) for power in (4, 2, 1, 0) if tuned)
+        reference = ladder.improving(points := self.points.get((self.alone, 0), []))
         if len(reference) < 3:
-            problem = self.track.problems.get(self.alone, "its held-out loss does not fall with longer training")
+            problem = self.left_out.get(self.alone.title, "its held-out loss does not fall with longer training")
             raise ConfigError("one machine", ..., problem, "check the data; if there is little, try --race-steps 64")
-        self.reference, self.target = reference, self.limits.target or ladder.target_of(points)
+        self.target = self.limits.target or ladder.target_of(points)
         low, high = reference[-1].loss, reference[0].loss
         problem = f"the raced model's loss goes from {high:.3f} to {low:.3f} on one machine"
         remedy = "choose a loss in between; more --minutes reach lower ones"
         require(low <= self.target <= high, "--target", f"{self.target:g}", problem, remedy)
         needed = power_of_two(ladder.at_loss(reference, self.target).steps / 2)
-        self.length = min(self.length, max(2 * ladder.SHORTEST, needed))
+        self.length = min(self.length, max(4 * ladder.SHORTEST, needed))
 
-    def _starters(self) -> list[Candidate]:
-        starters = field(
-            self.alone, self.task.sync_steps, self.longest_interval, self.task.is_uneven, self.task.most_parts
-        )
-        if self.methods:
-            own = [
-                self.task.entrant(name, self.alone) for name in self.methods if all(name != x.method for x in starters)
-            ]
-            starters = [*own, *(each for each in starters if each.method in self.methods)]
-        admitted = []
-        for each in starters:  # the list grows if a longer interval might send few enough bytes
-            if self._admits(each):
-                admitted.append(each)
-            elif self.dropped.get(each) == TOO_LARGE and 0 < 2 * (each.get(PERIOD) or 0) <= self.longest_interval:
-                starters.append(each.every(2 * each.get(PERIOD)))
-        return admitted
+    def _estimate_times(self, candidates: Sequence[Candidate]) -> None:
+        """Tune the candidates, and keep the finalists. Each is assumed to hold its lead until the target."""
+        reference = self.points[self.alone, 0]
+        alone, times = ladder.at_loss(reference, self.target), {}
+        for each in self._train((each, self.length, 0) for each in candidates):
+            if (point := self.points[each, 0][0]).loss < math.inf:
+                factor = alone.steps / ladder.at_loss(reference, point.loss).steps
+                times[each] = Point(factor * point.steps, factor * point.seconds, factor * point.bytes_sent, alone.loss)
+        best: dict[str, Candidate] = {}
+        for each in sorted(times, key=lambda each: times[each].seconds):
+            best.setdefault(kind_of(each.choice), each)
+        times[self.alone] = alone
+        finalists = [each for place, each in enumerate(best.values()) if place < FINALISTS or each.choice == Choice()]
+        self.left_out |= {kind: "lost in round 2" for kind, each in best.items() if each not in finalists}
+        self.times = {each: [times[each]] for each in [*finalists, self.alone]}
 
-    def _admits(self, candidate: Candidate) -> bool:
-        if candidate.parts > self.task.most_parts or (pace := self.track.pace(candidate)) is None:
-            return False
-        if not self.limits.allow(Point(*(self.length * value for value in pace))):
-            self.dropped[candidate] = TOO_LARGE
-        elif pace.seconds >= self.task.config.nodes * self.task.gradient_s:
-            self.dropped[candidate] = TOO_SLOW
-        elif not self.track.fits(candidate):
-            self.dropped[candidate] = TOO_BIG
-        return candidate not in self.dropped
+    def _final(self) -> Times:
+        needed = {each: power_of_two(point.steps) for each, [point] in self.times.items() if point}
+        longest = 2 * needed[self.alone]
+        times = self._measured(needed, longest)
+        for each in (each for each in needed if not all(times[each])):
+            if each.lr and self.alone.lr and each.lr > self.alone.lr:  # it may have suited only the search's seed
+                lower = replace(each, lr=each.lr / 2)
+                if all(points := self._measured({lower: needed[each]}, longest)[lower]):
+                    del times[each]
+                    times[lower] = points
+        return times
 
-    def _round(self, candidates: Sequence[Candidate], steps: int) -> list[Candidate]:
-        """Run the candidates, and return those that did not diverge, fastest first."""
-        heats = [Heat(each, steps) for each in candidates]
-        speedups = dict(zip(candidates, map(self.speedup, self._needed(heats)), strict=True))
-        return sorted(filter(speedups.get, speedups), key=speedups.__getitem__, reverse=True)
+    def _measured(self, needed: dict[Candidate, int], longest: int) -> Times:
+        """Start well below the steps that each probably needs, and double them until each seed reaches the target."""
 
-    def _final(self, finalists: Sequence[Candidate]) -> Final:
-        final: Final = {each: [] for each in finalists}
-        for seed in self.seeds:
-            self.stage = f"round 3 of 3, seed {seed} of {len(self.seeds)}"
-            for each, point in zip(finalists, self._reaching(finalists, seed), strict=True):
-                final[each].append(point)
-            self.timed = final
-        return final
+        def reached(candidate: Candidate, seed: int) -> Point | None:
+            return ladder.reaching(self.points.get((candidate, seed), []), self.target)
 
-    def _with_lower_rates(self, final: Final) -> Final:
-        """Halve the raised learning rate of finalists that missed the target. It may have suited just one seed."""
-        self.stage, final = "round 3 of 3, with lower learning rates", dict(final)
-        for each in [each for each, points in final.items() if not all(points) and each.lr > self.alone.lr]:
-            lower = each.times_lr(0.5)
-            points = [*takewhile(bool, (self._reaching([lower], seed)[0] for seed in self.seeds))]
-            if len(points) == len(self.seeds):
-                del final[each]
-                final[lower] = points
-                self.timed, self.allreduce = final, lower if each == self.allreduce else self.allreduce
-        return final
+        steps = {each: max(ladder.SHORTEST, each.parts, min(needed[each], longest) // 4) for each in needed}
+        while runs := [
+            (each, steps[each], seed)
+            for each in steps
+            for seed in SEEDS
+            if steps[each] <= longest * (2 if each.is_alone else 1) and not reached(each, seed)
+        ]:
+            self._train(runs)
+            steps = {each: 2 * steps[each] for each in steps}
+        return {each: [reached(each, seed) for seed in SEEDS] for each in steps}
 
-    def _reaching(self, finalists: Sequence[Candidate], seed: int) -> list[Point | None]:
-        while heats := [Heat(each, steps, seed) for each in finalists if (steps := self._next_length(each, seed))]:
-            self._needed(heats)
-        return [ladder.reaching(self.points(each, seed), self.target) for each in finalists]
-
-    def _next_length(self, candidate: Candidate, seed: int) -> int | None:
-        alone, points = ladder.at_loss(self.reference, self.target).steps, self.points(candidate, seed)
-        known = ladder.improving(self.points(candidate))
-        guess = known[-1].steps * alone / ladder.at_loss(self.reference, known[-1].loss).steps if known else alone / 2
-        longest = power_of_two(alone) * (4 if candidate.method == ALONE else 2)
-        first = min(longest, max(ladder.SHORTEST, candidate.parts, power_of_two(guess)))
-        steps = ladder.next_length(points, self.target, first, longest)
-        return steps if steps and steps >= candidate.parts else None
-
-    def _needed(self, heats: Sequence[Heat]) -> list[Point]:
-        self.track.run(heats)
-        if not all(heat in self.track.results for heat in heats):
-            raise OutOfTimeError
-        return [self.track.results[heat] for heat in heats]
-
-
-def _one_of_each(ranked: Iterable[Candidate]) -> list[Candidate]:
-    """Keep the first candidate of each kind."""
-    firsts: dict[str, Candidate] = {}
-    for each in ranked:
-        firsts.setdefault(each.kind, each)
-    return [*firsts.values()]
+    def _train(self, runs: Iterable[tuple[Candidate, int, int]]) -> list[Candidate]:
+        """Sweep over these candidates, steps and seeds. Return the candidates that have ended, with their rates."""
+        if not (runs := [*runs]):
+            return []
+        lines, ended = [self.task.line(*run) for run in runs], []
+        for (candidate, _, _), line in zip(runs, lines, strict=True):
+            if self.alone.lr and not candidate.lr and candidate.optimizer == self.alone.optimizer:
+                line.settings.update({"tuning.start": self.alone.lr, "tuning.most_rates": MOST_RATES})
+        for (candidate, steps, seed), (lr, point, problem) in zip(runs, self._sweep(lines), strict=True):
+            if point is None:
+                self.left_out[kind_of(candidate.choice)] = problem
+                continue
+            ended.append(tuned := replace(candidate, lr=candidate.lr or lr))
+            point = self.demands(tuned).with_failures(point._replace(steps=steps))
+            self.points.setdefault((tuned, seed), []).append(point)
+        return ended

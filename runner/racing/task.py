@@ -11,8 +11,10 @@ from typing import NamedTuple
 import torch
 
 from distsgd.algorithms.compression.power_sgd import PowerSGD
+from distsgd.core.choosing import Choice, Facts
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.codecs import speeds_of
+from distsgd.runner.config import TUNE
 from distsgd.runner.configuration import tokenizing
 from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.factories import make_model
@@ -22,8 +24,10 @@ from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.configuration.typed import key_of
 from distsgd.runner.data import prepare
 from distsgd.runner.planning.clock import accumulating
-from distsgd.runner.planning.plan import ACCUMULATION
-from distsgd.runner.racing.candidates import ALONE, PERIOD, Candidate
+from distsgd.runner.planning.facts import facts_of
+from distsgd.runner.planning.measuring import planned_shapes
+from distsgd.runner.racing.candidates import ALONE, Candidate
+from distsgd.runner.racing.lines import Line
 from distsgd.runner.schema import Composed, Config, Node
 
 SMALL = 100_000  # a model with at most this many parameters is raced itself
@@ -93,46 +97,34 @@ class Task:
     def gradient_s(self) -> float:
         return float(make.compute(self.config).seconds or 0)
 
-    @property
-    def sync_steps(self) -> float:
-        """How many gradients take as long as one all-reduce."""
-        config = self.config
-        return make.network(config).all_reduce_s(range(config.nodes), config.cost["message_bytes"], 0) / self.gradient_s
+    def facts(self, steps: float) -> Facts:
+        """Describe a run of so many steps to the rules of "auto"."""
+        is_uneven = any(self.config.cluster["compute"].get(key) for key in ("slow", "sleep_ranks"))
+        return replace(facts_of(self.config, steps, self._shapes), by_speed=is_uneven)
 
-    @property
-    def is_uneven(self) -> bool:
-        return any(self.config.cluster["compute"].get(key) for key in ("slow", "sleep_ranks"))
+    @cached_property
+    def _shapes(self) -> list[list[int]]:
+        return planned_shapes([*without(self.typed, *ONLY_REAL), "gpus_per_node=1"], composed(self.typed))
 
     def has_typed(self, *keys: str) -> bool:
         return without(self.typed, *keys) != self.typed
 
-    def optimizers(self) -> list[Candidate]:
-        """Return one machine with each optimizer to try, at its default learning rate."""
-        return [*self._optimizers]
-
     @cached_property
-    def _optimizers(self) -> list[Candidate]:
+    def optimizers(self) -> list[Candidate]:
+        """One machine with each optimizer to try."""
         names = ["adamw_matrices"] if self.is_text else ["sgd", "adamw_matrices"]
         names += ["muon"] if self.is_text and hasattr(torch.optim, "Muon") else []
         names = [str(self.config.choices["optimizer"])] if self.has_typed("optimizer") else names
         if self.pretrained_optimizer and "optimizer" not in map(key_of, self.raced):
             names = ["adamw_matrices"]  # the same kind, with a rate for training from scratch
-        rates = (resolve(composed([*self.raced, f"optimizer={name}"])).optimizer["lr"] for name in names)
-        return [Candidate(ALONE, name, lr) for name, lr in zip(names, rates, strict=True)]
+        return [Candidate(Choice(ALONE), name) for name in names]
 
-    def entrant(self, method: str, alone: Candidate) -> Candidate:
+    def entrant(self, choice: Choice, alone: Candidate) -> Candidate:
         """Give a method one machine's optimizer, unless its own is a part of it, as Muon is of MuLoCo."""
-        if method == ACCUMULATION:
-            return replace(alone, method=method).but({PERIOD: 2})
-        config = composed([*self.raced, f"algorithm={method}"])
-        own = str(config.choices["optimizer"])
-        if own in USUAL_OPTIMIZERS or own.removeprefix("inner_") == alone.optimizer:
-            return replace(alone, method=method)
-        return Candidate(method, own, resolve(config).optimizer["lr"])
-
-    def real_batch(self) -> tuple[float, float]:
-        """Return the real run's batch as a multiple of the raced one, and as a share of the training data."""
-        return self.real.larger, self.real.batch_size / self.real.samples
+        candidate = Candidate(choice, alone.optimizer)
+        own = str(composed([*self.raced, f"algorithm={candidate.algorithm.method}"]).choices["optimizer"])
+        is_usual = own in USUAL_OPTIMIZERS or own.removeprefix("inner_") == alone.optimizer
+        return candidate if is_usual else Candidate(choice, own)
 
     @cached_property
     def real(self) -> RealRun:
@@ -155,33 +147,43 @@ class Task:
 
     def notes(self) -> list[str]:
         """Return what every answer must say about this task."""
-        if not self.pretrained_optimizer:
-            return []
-        return [
-            "The race does not fine-tune: its stand-in trains from scratch, and fine-tuning may rank the methods "
-            "differently. The clock uses your model's trained parameters. The command keeps its optimizer and rate."
-        ]
+        if self.pretrained_optimizer:
+            return [
+                "The race does not fine-tune: its stand-in trains from scratch, and fine-tuning may rank the methods "
+                "differently. The clock uses your model's trained parameters. The command keeps its optimizer and rate."
+            ]
+        notes = []
+        if self.is_stand_in:
+            notes.append(
+                f"Your model is {self.shrinkage:,.{1 if self.shrinkage < 10 else 0}f} times as large as the raced one. "
+                "Only its time and message size were used, so tune its learning rate with lr=tune."
+            )
+        if self.is_stand_in and self.real.larger >= 2:
+            notes.append(
+                f"The real run's batches are {self.real.larger:.0f} times as large as the raced ones. If doubling them "
+                "would hardly save steps on one machine, then more machines will not pay either."
+            )
+        return notes
 
-    def line(self, candidate: Candidate, steps: int, seed: int) -> list[str]:
-        """Return the settings of one run."""
-        words = [*self.raced, *candidate.words]
-        if candidate.method == ALONE:  # the last four settings may come from a cluster file
-            words = [*alone(words), "cluster.links=[]", "cluster.regions=null"]
-            words += ["cluster.compute.slow=null", "cluster.compute.sleep_ranks=[]"]
-        if candidate.get("compression") == "power_sgd" and self.is_stand_in:
+    def line(self, candidate: Candidate, steps: int, seed: int = 0) -> Line:
+        """Return one run of so many gradients per machine. A candidate without a rate gets a search."""
+        typed, settings, cost = self.raced, candidate.settings, make.cost(self.config)
+        if candidate.is_alone:  # these settings may come from a cluster file
+            typed = alone(typed)
+            settings |= {"cluster.links": [], "cluster.regions": None}
+            settings |= {"cluster.compute.slow": None, "cluster.compute.sleep_ranks": []}
+        if candidate.choice.compression == "power_sgd" and self.is_stand_in:
             # At the same rank, a wider model sends a smaller share of its parameters. See docs/measurements.md.
-            size = round(self.config.cost["message_bytes"] / self.shrinkage ** (1 / 3))
-            words = overridden(words, [f"cost.message_bytes={size}"])
-            if speeds := speeds_of(make.cost(self.config), PowerSGD()):  # it still compresses the whole model
-                bandwidth = size / self.config.cost["message_bytes"] / speeds.mean_of_2_s
-                words = overridden(words, [f"++cost.compress_bandwidth={bandwidth:.0f}"])
+            share = self.shrinkage ** (-1 / 3)
+            settings["cost.message_bytes"] = round(share * self.config.cost["message_bytes"])
+            if speeds := speeds_of(cost, PowerSGD()):  # it still compresses the whole model
+                settings["cost.compress_bandwidth"] = round(share / speeds.mean_of_2_s)
         if (parts := candidate.parts) > 1:  # one large batch is the same arithmetic, and faster to simulate
-            cost = accumulating(make.cost(self.config), self.gradient_s, parts)
-            larger = [f"batch_size={parts * self.config.batch_size}", *(f"++cost.{k}={v}" for k, v in cost.items())]
-            words, steps = overridden(words, larger), max(1, steps // parts)
-        words += [f"optimizer={candidate.optimizer}", f"optimizer.lr={candidate.lr:.6g}", f"seed={seed}"]
-        length = f"steps={steps} evaluation.every_steps={steps} schedule.warmup_steps={steps // 8}"
-        return ["experiment=race", *words, *length.split()]
+            settings |= {f"cost.{key}": value for key, value in accumulating(cost, self.gradient_s, parts).items()}
+            settings["batch_size"], steps = parts * self.config.batch_size, max(1, steps // parts)
+        settings |= {"optimizer.lr": candidate.lr} if candidate.lr else {"optimizer.lr": TUNE, "tuning.by": "loss"}
+        settings |= {"steps": steps, "evaluation.every_steps": steps, "schedule.warmup_steps": steps // 8}
+        return Line(typed, settings | {"seed": seed})
 
 
 def make_task(typed: list[str], only_raced: Sequence[str] = ()) -> Task:

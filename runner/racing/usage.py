@@ -1,9 +1,8 @@
 """Writes a race's winner as a command for run-experiment, and as a line for a user's own loop."""
 
-import json
 import math
 import shlex
-from typing import Any
+from dataclasses import replace
 
 from distsgd.runner.cluster import make
 from distsgd.runner.config import scaled_lr
@@ -11,7 +10,7 @@ from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.planning.calibrated import adds_only_clusters
 from distsgd.runner.planning.clock import accumulating
 from distsgd.runner.planning.surviving import Outlook
-from distsgd.runner.racing.candidates import ALONE, BY_SPEED, ONE_IN, PERIOD, RANK, Candidate
+from distsgd.runner.racing.candidates import Candidate
 from distsgd.runner.racing.task import ONLY_SIMULATED, Task, composed, overridden, without
 from distsgd.runner.schema import Config, Node
 
@@ -23,10 +22,10 @@ def command(task: Task, winner: Candidate, steps: float | None, outlook: Outlook
     is_modelled = bool({"launcher=simulated", "launcher=emulated"} & {*task.typed})
     words = without(task.typed, *(() if is_modelled else ONLY_SIMULATED))
     words = [word for word in words if is_modelled or not adds_only_clusters(word)]
-    words = [*winner.words, *(overridden(words, ["nodes=1"]) if winner.method == ALONE else words)]
+    words = [*winner.algorithm.words, *(overridden(words, ["nodes=1"]) if winner.is_alone else words)]
     if "launcher=emulated" in words and task.config.cluster["reduction"] == "nccl":
         words = overridden(words, ["cluster.reduction=gloo"])  # emulated hosts cannot use NCCL
-    if "gpus_per_node=1" not in words and ":" not in winner.method:
+    if "gpus_per_node=1" not in words and ":" not in winner.choice.method:
         words.append("algorithm.worker=node")
     if task.is_text and not task.has_typed("model"):
         words.append(
@@ -35,7 +34,8 @@ def command(task: Task, winner: Candidate, steps: float | None, outlook: Outlook
     if not task.pretrained_optimizer:
         words.append(f"optimizer={winner.optimizer}")
     if not task.is_stand_in:
-        words = overridden(words, [f"optimizer.lr={winner.lr:.6g}", f"batch_size={task.config.batch_size}"])
+        rate = [f"optimizer.lr={winner.lr:.6g}"] if winner.lr else []
+        words = overridden(words, [*rate, f"batch_size={task.config.batch_size}"])
     if (parts := winner.parts) > 1:
         real = composed(task.typed)
         larger = [f"batch_size={parts * _batch_size(task)}", f"problem.accumulate={parts * real.problem.accumulate}"]
@@ -72,19 +72,10 @@ def _batch_size(task: Task) -> int:
 
 def own_loop(task: Task, winner: Candidate, outlook: Outlook | None = None) -> str | None:
     """Return None if the winner cannot run in a user's loop."""
-    if winner.method == ALONE or resolve(composed([*task.raced, *winner.words])).servers:
+    choice = winner.algorithm
+    if winner.is_alone or resolve(composed([*task.raced, *choice.words])).servers:
         return None
-    settings: dict[str, Any] = dict(winner.settings)
-    if winner.parts > 1:
-        del settings[PERIOD]
-    offloads = settings.pop("offload", False) or "offload=true" in map(str.lower, task.typed)
-    by_speed = settings.pop(BY_SPEED, False)
-    if own := {key.removeprefix("compression."): settings.pop(key) for key in (RANK, ONE_IN) if key in settings}:
-        settings["compression"] = {"name": settings["compression"], **own}
-    if "gpus_per_node=1" not in task.typed:
-        settings["worker"] = "node"
-    more = "".join(f", {key.removeprefix('algorithm.')}={json.dumps(value)}" for key, value in settings.items())
-    more += ", by_speed=True" if by_speed else ""
-    more += ", offload=True" if offloads else ""
+    call = replace(choice, offload=choice.offload or composed(task.typed).offload).call
+    more = "" if "gpus_per_node=1" in task.typed else ', worker="node"'
     more += ", elastic=True" if outlook and outlook.survives else ""
-    return f"optimizer = distsgd.DistributedOptimizer(optimizer, model, {json.dumps(winner.algorithm)}{more})"
+    return f"optimizer = distsgd.{call.removesuffix(')')}{more})"

@@ -3,10 +3,9 @@
 import json
 import math
 import shlex
-import signal
+import time
 from dataclasses import replace
 from functools import cache
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -16,26 +15,27 @@ from harness import configure
 from refusals import refused
 from typer.testing import CliRunner
 
+from distsgd.core.choosing import Choice
 from distsgd.own_loop.method import make_method
 from distsgd.runner.cluster.calibration import Spread, cluster_file
 from distsgd.runner.cluster.links import Link
 from distsgd.runner.commands import plan
+from distsgd.runner.commands.race_runs import run_until, sweep
 from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.experiments import app
-from distsgd.runner.planning.measuring import Own
 from distsgd.runner.planning.plan import ACCUMULATION
 from distsgd.runner.planning.surviving import Hazard
-from distsgd.runner.racing import length, usage
-from distsgd.runner.racing.candidates import ALONE, PERIOD, Candidate, field, variations
-from distsgd.runner.racing.journal import KeptTrack
+from distsgd.runner.racing import usage
+from distsgd.runner.racing.candidates import ALONE, Candidate
+from distsgd.runner.racing.demands import demands_of
 from distsgd.runner.racing.loop import training_loop
+from distsgd.runner.racing.race import Limits, Race
 from distsgd.runner.racing.task import make_task
-from distsgd.runner.racing.track import Heat, OutOfTimeError, Track, _stopping_after
 
 CLUSTER = "nodes=4 gpus_per_node=1 cluster=10gbe cluster.inter.bandwidth=1.25e8 cluster.inter.latency_s=0"
 LARGE = "cost.message_bytes=120000000 cost.seconds_per_gradient=0.1"
-ONE = Candidate(ALONE, "adamw_matrices", 0.01)
+ONE = Candidate(Choice(ALONE), "adamw_matrices", 0.01)
 
 
 @pytest.fixture(autouse=True)
@@ -48,6 +48,14 @@ def task_of(typed, *only_raced):
     return make_task(f"{CLUSTER} {LARGE} {typed}".split(), only_raced)
 
 
+def pace(task, candidate):
+    return demands_of(task, candidate, None, None).step
+
+
+def outlook_of(task, candidate):
+    return demands_of(task, candidate, Hazard(0.5, 300), None).outlook
+
+
 def test_a_large_model_gets_a_stand_in_and_stays_in_the_command():
     typed = "dataset=shakespeare model=gpt model.layers=3 batch_size=64 launcher=slurm steps=9000 optimizer.lr=0.001"
     task = task_of(typed, "model.width=16")
@@ -57,7 +65,7 @@ def test_a_large_model_gets_a_stand_in_and_stays_in_the_command():
         *f"run-experiment {typed} algorithm=allreduce nodes=1 gpus_per_node=1".split(),
         "optimizer=adamw_matrices",
     }
-    assert [each.optimizer for each in task.optimizers()] == ["adamw_matrices"]
+    assert [each.optimizer for each in task.optimizers] == ["adamw_matrices"]
 
 
 def test_a_small_model_races_itself_and_keeps_its_learning_rate():
@@ -72,10 +80,10 @@ def test_a_command_for_emulated_hosts_does_not_ask_for_nccl():
 
 
 def test_offload_is_for_the_real_run_only():
-    winner = Candidate("diloco", "adamw", 0.01)
+    winner = Candidate(Choice("diloco"), "adamw", 0.01)
     for task, each in (
         (task_of("dataset=digits offload=true"), winner),
-        (task_of("dataset=digits"), winner.but({"offload": True})),
+        (task_of("dataset=digits"), replace(winner, choice=Choice("diloco", offload=True))),
     ):
         assert "offload=true" in shlex.split(usage.command(task, each, None))
         assert usage.own_loop(task, each).endswith('"diloco", offload=True)')
@@ -83,10 +91,10 @@ def test_offload_is_for_the_real_run_only():
 
 
 def test_one_machine_is_not_the_slow_one():
-    track = Track(task_of("dataset=digits cluster.compute.slow={0:3.0}"), 0)
-    assert track.pace(ONE).seconds == pytest.approx(0.1)
-    pace = track.pace(Candidate("local_sgd", "sgd", 0.1).but({"algorithm.period": 16}))
-    assert (pace.seconds, pace.bytes_sent) == pytest.approx((0.3 + 1.44 / 16, 180e6 / 16))
+    task = task_of("dataset=digits cluster.compute.slow={0:3.0}")
+    assert pace(task, ONE).seconds == pytest.approx(0.1)
+    step = pace(task, Candidate(Choice("local_sgd", period=16), "sgd", 0.1))
+    assert (step.seconds, step.bytes_sent) == pytest.approx((0.3 + 1.44 / 16, 180e6 / 16))
 
 
 @pytest.mark.slow
@@ -94,10 +102,12 @@ def test_both_printed_lines_build_the_method_that_was_raced():
     def wrap(optimizer, model, method, compression=None, **settings):
         return make_method(method, settings, None, compression, 4, None)
 
-    task, starters = task_of("dataset=digits"), field(ONE, 16, 8, uneven=False)
-    for each in [*starters, *variations(starters[1], 16), starters[1].but({"algorithm.base.by_speed": True})]:
+    task = task_of("dataset=digits")
+    others = [Choice("sgp"), Choice("async_local_sgd"), Choice("diloco", period=8, by_speed=True)]
+    for choice in [*(each.choice for each in Race(task, 256, Limits()).admitted(256)), *others]:
+        each = replace(ONE, choice=choice)
         config = configure(*shlex.split(usage.command(task, each, None))[1:], "launcher=simulated")
-        assert config.algorithm == configure(*task.line(each, 64, 0)).algorithm
+        assert config.algorithm == configure(*task.line(each, 64).words).algorithm
         if line := usage.own_loop(task, each):
             names = {"distsgd": SimpleNamespace(DistributedOptimizer=wrap), "optimizer": None, "model": None}
             exec(line, names)
@@ -106,21 +116,12 @@ def test_both_printed_lines_build_the_method_that_was_raced():
         assert bool(line) != bool(config.servers)
 
 
-def test_the_length_follows_the_minutes_and_not_a_second_measurement(monkeypatch):
-    task = task_of("dataset=digits")
-    monkeypatch.setattr(length, "cores", lambda: 2)
-    monkeypatch.setattr(length, "_measured_s", lambda *_: 0.01)
-    assert length.fitting(task, 10) == 256
-    monkeypatch.setattr(length, "_measured_s", lambda *_: 1.0)
-    assert (length.fitting(task, 10), length.fitting(task, 20)) == (256, 512)
-
-
 def test_the_time_limit_interrupts_the_work():
     done = []
-    with _stopping_after(math.inf):
-        signal.raise_signal(signal.SIGALRM)
-        done.append(True)
+    run_until(time.monotonic() + 0.05, lambda: (time.sleep(30), done.append(True)))
     assert not done
+    with pytest.raises(ZeroDivisionError):
+        run_until(math.inf, lambda: 1 / 0)
 
 
 @pytest.mark.parametrize(
@@ -230,19 +231,19 @@ def test_a_copied_cluster_file_is_told_where_it_belongs(tmp_path):
 
 
 def test_accumulation_is_raced_and_printed_with_the_same_samples_and_fewer_means():
-    task, each = task_of("dataset=digits batch_size=16"), Candidate(ACCUMULATION, "sgd", 0.1).but({PERIOD: 4})
-    raced, real = configure(*task.line(each, 64, 0)), configure(*shlex.split(usage.command(task, each, 64))[1:])
+    task, each = task_of("dataset=digits batch_size=16"), Candidate(Choice(ACCUMULATION, period=4), "sgd", 0.1)
+    raced, real = configure(*task.line(each, 64).words), configure(*shlex.split(usage.command(task, each, 64))[1:])
     assert (raced.steps, raced.batch_size) == (real.steps, real.batch_size) == (16, 64)
     assert real.problem.accumulate == trained_by(training_loop(task, each, 64))[2] / 16 == 4
-    pace = Track(task, 0).pace(each)
-    assert (pace.seconds, pace.bytes_sent) == pytest.approx((0.1 + (1.44 - 0.2 / 3) / 4, 180e6 / 4), rel=0.01)
+    step = pace(task, each)
+    assert (step.seconds, step.bytes_sent) == pytest.approx((0.1 + (1.44 - 0.2 / 3) / 4, 180e6 / 4), rel=0.01)
 
 
 @pytest.mark.parametrize("name", ["sgd", "adamw_matrices", "muon"])
 def test_the_printed_code_has_the_optimizer_of_the_printed_command(name):
     if name == "muon" and not hasattr(torch.optim, "Muon"):
         pytest.skip("this torch has no Muon")
-    task, each = task_of("dataset=digits"), Candidate("local_sgd", name, 0.1).but({PERIOD: 4})
+    task, each = task_of("dataset=digits"), Candidate(Choice("local_sgd", period=4), name, 0.1)
     model, optimizer, _ = trained_by(training_loop(task, each, 8))
     config = configure(*shlex.split(usage.command(task, each, 8))[1:])
     assert [group["lr"] for group in optimizer.param_groups] == pytest.approx(
@@ -253,28 +254,12 @@ def test_the_printed_code_has_the_optimizer_of_the_printed_command(name):
         assert {*optimizer.optimizers[0].param_groups[0]["params"]} == {model[1].weight}
 
 
-@pytest.mark.skipif(not hasattr(torch.optim, "Muon"), reason="this torch has no Muon")
-def test_the_manual_builds_muon():
-    page = (Path(__file__).parents[3] / "docs/choosing.md").read_text().partition("### Muon in your own loop")[2]
-    code = page.partition("```python")[2].partition("```")[0]
-    loop = "for _ in range(2):\n next_loss().backward(); optimizer.step(); optimizer.zero_grad()\noptimizer.finish()"
-    assert type(trained_by(f"import torch, distsgd{code}{loop}")[1].optimizers[0]) is torch.optim.Muon
-
-
 def test_a_pretrained_model_keeps_its_optimizer_and_the_answer_says_what_was_raced():
     own = {"_target_": "distsgd.runner.layered.AdamW", "lr": 5e-4}
     task = replace(task_of("dataset=digits"), pretrained_optimizer=own)
     assert "optimizer" not in usage.command(task, ONE, 8)
     assert {group["lr"] for group in trained_by(training_loop(task, ONE, 8))[1].param_groups} == {5e-4}
     assert "from scratch" in task.notes()[0]
-
-
-def test_a_model_is_timed_once_unless_it_changes(monkeypatch):
-    def timed(parameters, seconds):
-        monkeypatch.setattr(length, "measured", lambda typed, given, *_: Own(parameters, given or seconds, "cpu"))
-        return length.measured_once(["dataset=digits", "model=mlp"], None, 1).seconds
-
-    assert [timed(10, 0.1), timed(10, 0.3), timed(20, 0.4)] == [0.1, 0.1, 0.4]
 
 
 def test_a_users_own_model_is_raced(tmp_path, monkeypatch):
@@ -286,42 +271,36 @@ def test_a_users_own_model_is_raced(tmp_path, monkeypatch):
 
 def test_a_method_keeps_an_optimizer_that_is_a_part_of_it():
     task = task_of("dataset=digits")
-    entrants = [task.entrant(name, ONE) for name in ("muloco", "decoupled_momentum", "choco")]
+    entrants = [task.entrant(Choice(name), ONE) for name in ("muloco", "decoupled_momentum", "choco")]
     assert [each.optimizer for each in entrants] == ["inner_muon", "signed_sgd", ONE.optimizer]
-    assert all(map(Track(task, 0).pace, entrants))
+    assert all(pace(task, each).seconds for each in entrants)
 
 
 def test_a_stand_in_of_the_users_size_is_still_a_stand_in():
     task = task_of("dataset=shakespeare cost.message_bytes=88000")
     assert task.is_stand_in
-    assert task.real_batch()[0] == 32 * 128 / (4 * 32)
+    assert task.real.larger == 32 * 128 / (4 * 32)
 
 
 def test_power_sgd_is_charged_about_the_bytes_of_the_large_model():
-    power = Candidate("allreduce", "adamw_matrices", 0.01).but({"compression": "power_sgd", "compression.rank": 4})
+    power = replace(ONE, choice=Choice(compression="power_sgd", rank=4))
     task = task_of("dataset=shakespeare")
-    share = Track(task, 0).pace(power).bytes_sent / 180e6
+    share = pace(task, power).bytes_sent / 180e6
     of_width_512 = 4 * 16 * 512 / (12 * 512**2)  # a block's rows and columns, over its weights
     assert of_width_512 < share < 2 * of_width_512
     assert "compression.rank=4" in usage.command(task, power, None)
 
 
 def test_failures_lengthen_the_times_of_a_race_and_its_command_has_the_strategy():
-    task, diloco = task_of("dataset=digits"), Candidate("diloco", "sgd", 0.1).but({"algorithm.period": 4})
-    track, compressed = KeptTrack(task, math.inf, Hazard(0.5, 300)), diloco.but({"compression": "int8"})
-    track.run([heat := Heat(diloco, 8)])
-    assert track.results[heat].seconds == pytest.approx(8 * track.pace(diloco).seconds / track.outlook(diloco).share)
-    track.keep()
-    late = KeptTrack(task, 0, track.hazard)  # a repeated command knows all this, even without time
-    late.run([heat, Heat(compressed, 8)])
-    assert (late.results, late.outlook(diloco)) == (track.results, track.outlook(diloco))
-    assert (track.has_advanced, late.has_advanced) == (True, False)
-    assert late.pace(diloco)[:3] == track.pace(diloco)[:3]
-    with pytest.raises(OutOfTimeError):
-        late.pace(compressed)
+    task, diloco = task_of("dataset=digits"), Candidate(Choice("diloco", period=4), "sgd", 0.1)
+    compressed = replace(diloco, choice=Choice("diloco", "int8", period=4))
+    [result], demands = sweep([task.line(diloco, 8)]), demands_of(task, diloco, Hazard(0.5, 300), None)
+    assert demands.with_failures(result.point).seconds == pytest.approx(
+        8 * demands.step.seconds / demands.outlook.share
+    )
     strategies = {diloco: "failures.collective", compressed: "failures.collective", ONE: "checkpoint_every"}
-    for each, key in (strategies | {Candidate("adpsgd", "sgd", 0.1): "checkpoint_every"}).items():
-        outlook = track.outlook(each)
+    for each, key in (strategies | {Candidate(Choice("adpsgd"), "sgd", 0.1): "checkpoint_every"}).items():
+        outlook = outlook_of(task, each)
         words = shlex.split(usage.command(task, each, 1000, outlook))[1:]
         assert outlook.setting.startswith(key)
         assert {*outlook.setting.split(), f"steps={round(1000 / outlook.present)}"} < {*words}
@@ -333,7 +312,7 @@ def test_failures_lengthen_the_times_of_a_race_and_its_command_has_the_strategy(
 @pytest.mark.parametrize("method", ["allreduce", "error_reset", "streaming_diloco", "eager_diloco"])
 def test_a_compressed_winner_survives_on_machines_of_any_size(method, gpus):
     task = make_task(f"{CLUSTER} {LARGE} dataset=digits".replace("per_node=1", f"per_node={gpus}").split())
-    winner = Candidate(method, "sgd", 0.1).but({"compression": "int4"})
-    outlook = Track(task, math.inf, Hazard(0.5, 300)).outlook(winner)
+    winner = Candidate(Choice(method, "int4"), "sgd", 0.1)
+    outlook = outlook_of(task, winner)
     config = configure(*shlex.split(usage.command(task, winner, 100, outlook))[1:])
     assert (config.is_elastic, config.gpus_per_worker, config.choices["compression"]) == (True, gpus, "int4")

@@ -13,6 +13,7 @@ from virtual import Played, play, timing
 from distsgd.algorithms.compression.encoding import MESSAGE_PIECES, Nothing
 from distsgd.algorithms.compression.quantization import Quantized
 from distsgd.algorithms.compression.sparsification import OuterTopK, TopK
+from distsgd.core.choosing import Choice
 from distsgd.core.conf.build import build
 from distsgd.core.conf.options import options_of, read_option
 from distsgd.runner.cluster.codecs import GPU_PASSES, Speeds, name_of, speeds_of
@@ -189,7 +190,7 @@ def test_plans_and_races_charge_it_unless_the_user_decides() -> None:
 
 def test_a_race_charges_power_sgd_for_the_whole_model_although_it_shrinks_its_messages() -> None:
     task = make_task(["dataset=digits", "nodes=2", "gpus_per_node=1", LARGE, "cost.seconds_per_gradient=1", *taking(2)])
-    candidate = Candidate("allreduce", "sgd", 0.1).but({"compression": "power_sgd"})
-    cost = configure(*task.line(candidate, 8, 0)).cost
+    candidate = Candidate(Choice(compression="power_sgd"), "sgd", 0.1)
+    cost = configure(*task.line(candidate, 8).words).cost
     assert cost["message_bytes"] < BYTES / 2
     assert cost["message_bytes"] / cost["compress_bandwidth"] == pytest.approx(2)

@@ -1,20 +1,19 @@
 """The rounds of a search or a race never span two versions of the user's files."""
 
 import contextlib
-import math
 import sys
 from pathlib import Path
 
 import pytest
 
+from distsgd.core.choosing import Choice
 from distsgd.runner import main
+from distsgd.runner.commands.race_runs import sweep
 from distsgd.runner.configuration.data_fingerprint import load_checked
-from distsgd.runner.errors import ConfigError, RunFailedError
+from distsgd.runner.errors import ConfigError, RunFailedError, StackError
 from distsgd.runner.launchers.virtual import SideBySide
 from distsgd.runner.racing.candidates import Candidate
-from distsgd.runner.racing.journal import KeptTrack
 from distsgd.runner.racing.task import make_task
-from distsgd.runner.racing.track import Heat
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.tuning.lines import Lines
 from distsgd.runner.tuning.search import searches_of
@@ -51,32 +50,22 @@ def test_a_search_stops_after_an_edit(name):
         lines.runs(trials)
 
 
-@pytest.mark.parametrize("name", ["versioned.py", "own/algorithm/mine.yaml"])
-def test_a_race_stops_after_an_edit_and_then_forgets_its_journal(name):
-    cost = "cost.seconds_per_gradient=0.1", "cost.message_bytes=1e6"
-    task = make_task(["dataset=digits", "nodes=2", "gpus_per_node=1", *cost])
-    track, candidate = KeptTrack(task, 1e3), Candidate("mine", "sgd", 0.1)
-    assert track.pace(candidate)
-    track.run([Heat(candidate, 8)], share=0)
-    assert KeptTrack(task, 1e3).folders == track.folders != {}
-    Path(name).write_text(FILES[name] + EDITS[name])
-    with pytest.raises(ConfigError, match="changed while this command ran"):
-        track.run([Heat(candidate, 16)], share=0)
-    assert KeptTrack(task, 1e3).folders == {}
-
-
+@pytest.mark.parametrize("lr", [0.1, None])
 @pytest.mark.parametrize("by_method", [True, False])
-def test_only_a_method_that_raises_has_lost_its_run_in_a_race(by_method, monkeypatch):
+def test_only_a_method_that_raises_has_lost_its_run_in_a_race(by_method, lr, monkeypatch):
     def fail(_, folders, meanwhile):
+        if len(folders) > 1:
+            raise StackError("it broke")
         RunFolder(*folders).write_error(0, "it broke", "", by_method=by_method)
         raise RunFailedError("it broke")
 
     monkeypatch.setattr(SideBySide, "launch", fail)
     cost = "cost.seconds_per_gradient=0.1", "cost.message_bytes=1e6"
-    track = KeptTrack(make_task(["dataset=digits", "nodes=2", "gpus_per_node=1", *cost]), 1e3)
-    with contextlib.nullcontext() if by_method else pytest.raises(ConfigError, match="it broke"):
-        track.run([Heat(Candidate("allreduce", "sgd", 0.1), 8)])
-    assert [point.loss for point in track.results.values()] == [math.inf] * by_method
+    line = make_task(["dataset=digits", "nodes=2", "gpus_per_node=1", *cost]).line(Candidate(Choice(), "sgd", lr), 8)
+    with contextlib.nullcontext() if by_method else pytest.raises(ConfigError, match="cannot go on"):
+        [result] = sweep([line])
+        assert result.point is None
+        assert result.problem
 
 
 OWN_CLASS = """

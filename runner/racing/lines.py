@@ -1,0 +1,42 @@
+"""What a race asks of a sweep, and what it gets back."""
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from distsgd.errors import as_typed
+from distsgd.runner.configuration.compose import compose_all
+from distsgd.runner.configuration.resolve import Resolver
+from distsgd.runner.configuration.tuning import make_provisional
+from distsgd.runner.configuration.typed import key_of
+from distsgd.runner.racing.ladder import Point
+from distsgd.runner.schema import Cell
+
+
+class Line(NamedTuple):
+    """One run of a race: the user's settings, and the race's own."""
+
+    typed: list[str]
+    settings: dict[str, Any]
+
+    @property
+    def words(self) -> list[str]:
+        """A user's own file for `cost` may lack a key, so those are added if need be."""
+        own = [f"{'++' * key.startswith('cost.')}{key}={as_typed(value)}" for key, value in self.settings.items()]
+        return ["experiment=race", *(word for word in self.typed if key_of(word) not in self.settings), *own]
+
+
+def resolved(lines: Sequence[Line]) -> list[Cell]:
+    """Return the runs of these lines. A rate that is `tune` is provisional."""
+    resolver, cells = Resolver(), []
+    for [(config, words)] in compose_all([line.words for line in lines]):
+        make_provisional(config)
+        cells.append((resolver(config), words))
+    return cells
+
+
+class Result(NamedTuple):
+    """The end of a run, or why there is none."""
+
+    lr: float | None
+    point: Point | None
+    problem: str = ""
