@@ -154,6 +154,9 @@ class Launcher:
 
     def _enter(self, serves: bool) -> None:
         plan = self.plan
+        end_s = env.now() + GLANCE_S * (not plan.machines and not (self.folder / entering.RUN).exists())
+        while env.now() < end_s and not self._patiently(self.store.get, entering.RUN):  # `start` may be just behind
+            env.sleep(max(0.2, self.store.poll_s))
         run = self._patiently(entering.agree_on_run, self.store, self.folder, plan.machines, plan.first_batch)
         self._check_batch(run["batch"])
         self._patiently(entering.end_earlier_stop, self.store)

@@ -29,7 +29,7 @@ from distsgd.own_loop.ranks.watch import NoWatch, Watch, log
 from distsgd.own_loop.registry import Registry
 from distsgd.own_loop.script.fingerprints import checksum, same_bits
 from distsgd.own_loop.script.flat_model import local
-from distsgd.own_loop.script.pickles import hide_hooks
+from distsgd.own_loop.script.pickles import hiding_hooks
 from distsgd.own_loop.storage.earlier_rule import continuing
 from distsgd.own_loop.worker import Backward, LoopWorker
 
@@ -131,8 +131,7 @@ class Stepper:
             nn.Module.register_state_dict_pre_hook(self.first_module, _notice_saving),
             self.flat.parameters[0].register_post_accumulate_grad_hook(self._on_last_gradient),
         ]
-        hide_hooks(self.first_module)
-        self.on_close.callback(vars(self.first_module).pop, "__getstate__", None)
+        self.on_close.enter_context(hiding_hooks(self.first_module))
         STEPPERS.add(self)
 
     @property

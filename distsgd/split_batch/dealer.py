@@ -55,7 +55,7 @@ class Report(NamedTuple):
 
     @property
     def row(self) -> list[float]:
-        return [*self[:-1], *self.answer]  # type: ignore[list-item]
+        return [*self[:-1], *self.answer]
 
     @classmethod
     def of(cls, row: Sequence[float]) -> "Report":
@@ -340,12 +340,12 @@ class Dealer:
         is_new = life != self.life
         state = stepper.inner.lr, self.agreed.inexact, self.batch_norms.are_live, self.mark
         abilities = self.has_probes, speed.has_worked, self.may_be_led
-        findings = bool(self.why_alone), int(self.loss_change), *self.answer
+        findings = bool(self.why_alone), int(self.loss_change), self.answer[0], *self.answer[1]
         self.mark = 0
         self.loss_change = Change(0)
         self.life = life
         self.spent_s = []
-        return Report(*self.own[1:], speed.is_settled, is_new, spent_s, *state, *abilities, *findings)
+        return Report.of([*self.own[1:], speed.is_settled, is_new, spent_s, *state, *abilities, *findings])
 
     def _compare_marks(self, marks: list[float]) -> None:
         if len({*marks}) < len(marks):

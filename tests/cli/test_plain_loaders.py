@@ -238,10 +238,10 @@ def test_an_epoch_with_another_length_than_its_sampler_says_is_not_exact(machine
 def test_a_dataset_that_ignores_its_indices_is_named(machines):
     before = """
         class Drawing(TensorDataset):
-            def __getitem__(self, _):
-                return data[int(torch.randint(30, (), generator=own))]
+            def __getitems__(self, indices):
+                return [data[each] for each in range(len(indices))]
         loader = DataLoader(Drawing(points), 6)
     """
-    pair = [machines.join(written(machines, before, EPOCHS), *PAIR) for _ in range(2)]
+    pair = [machines.join(written(machines, before, EPOCHS), *PAIR, "--set", "cut=true") for _ in range(2)]
     assert machines.ends(*pair) == [0, 0], machines.outputs
     assert all("because the dataset has given two machines the same samples" in each.output for each in pair)

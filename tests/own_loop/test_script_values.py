@@ -104,6 +104,10 @@ def test_a_list_of_objects_is_named_as_lost_and_torchs_objects_are_left_alone():
         def __getattr__(self, name):
             raise RuntimeError("must not be asked")
 
+    class Lazy(dict):
+        values = items = Proxy.__getattr__
+
+    _models = Lazy(), [Lazy()]
     schedule = torch.optim.lr_scheduler.ReduceLROnPlateau(torch.optim.SGD([torch.zeros(1)]))
     results, _proxy = [], Proxy()
     values = ScriptValues()

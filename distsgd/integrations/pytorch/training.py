@@ -24,7 +24,7 @@ from distsgd.integrations.pytorch.shortcuts import Shortcuts
 from distsgd.integrations.script_loop import ending
 from distsgd.integrations.script_loop.loop import Place
 from distsgd.integrations.split.order import Begun
-from distsgd.own_loop.script.pickles import hide_hooks
+from distsgd.own_loop.script.pickles import hiding_hooks
 from distsgd.participant.plan import Phase
 
 
@@ -105,8 +105,7 @@ class Training:
         if self._trained.isdisjoint(module.parameters()) or self._is_evaluating():
             return False
         self._patches.enter_context(surrounded(module, "_call_impl", self._forward))
-        hide_hooks(module)
-        self._patches.callback(vars(module).pop, "__getstate__", None)
+        self._patches.enter_context(hiding_hooks(module))
         self._before_forward()
         return True
 

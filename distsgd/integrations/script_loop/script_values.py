@@ -23,7 +23,7 @@ from distsgd.integrations.split.side_effects import trace_of
 from distsgd.own_loop.script.flat_model import local
 
 SCORES = re.compile(r"best|lowest|bad|stale|patience|wait|trigger|improv|stop")  # other whole numbers may count steps
-DATA = *SEQUENCES.values(), *MAPPINGS.values(), Tensor, np.ndarray, nn.Module
+DATA = {*SEQUENCES.values(), *MAPPINGS.values(), Tensor, np.ndarray}
 PASSING = 2  # a variable that gets a new value in so many steps in a row only serves one step, as a batch does
 
 
@@ -91,7 +91,8 @@ class ScriptValues:
         values = all_values()
         for path, state in states.items():
             with suppress(LookupError):
-                old, new = values.get(path), unpacked(state, values)
+                old: Any = values.get(path)
+                new = unpacked(state, values)
                 if type(old) is type(new) is list:
                     old[:] = new
                 elif type(old) is type(new) in DICTS and id(old) == self._identities.get(path):
@@ -157,7 +158,8 @@ def _is_score(path: str, value: Any) -> bool:
 
 
 def _is_data(value: Any) -> bool:
-    return (issubclass(type(value), DATA) or type(value).__name__ == "DataFrame") and not _is_number(value)
+    kind = type(value)
+    return (kind in DATA or issubclass(kind, nn.Module) or kind.__name__ == "DataFrame") and not _is_number(value)
 
 
 def _copied(number: Any) -> Any:

@@ -2,7 +2,6 @@
 
 import itertools
 from collections import deque
-from collections.abc import Mapping
 
 import numpy as np
 from torch import Tensor, nn
@@ -33,7 +32,7 @@ def _trace(value: object, depth: int) -> object:
     if isinstance(value, nn.Module | type) or not depth:
         return id(value)
     if isinstance(value, dict | list | tuple | set | deque):
-        items = itertools.islice(value.values() if isinstance(value, Mapping) else value, MOST_ITEMS)
+        items = itertools.islice(dict.values(value) if isinstance(value, dict) else value, MOST_ITEMS)
         return len(value), [_trace(each, depth - 1) for each in items]
     is_scripts = type(value).__module__.partition(".")[0] not in {*LIBRARIES, "builtins"}
     return _trace(vars(value), depth) if is_scripts and hasattr(value, "__dict__") else id(value)

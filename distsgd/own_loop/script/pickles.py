@@ -1,14 +1,19 @@
 """Keeps distsgd's hooks out of a module that the script pickles or copies, as with `torch.save(model)`."""
 
 from collections import OrderedDict
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
 from torch import nn
 
 
-def hide_hooks(module: nn.Module) -> None:
+@contextmanager
+def hiding_hooks(module: nn.Module) -> Iterator[None]:
     vars(module)["__getstate__"] = partial(_own_state, module)
+    yield
+    vars(module).pop("__getstate__", None)
 
 
 def _own_state(module: nn.Module) -> dict[str, Any]:
