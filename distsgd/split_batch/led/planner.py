@@ -18,6 +18,8 @@ class Planner:
         """The first machine is in it even without samples. Its loader delivers `round_steps` batches at once."""
         key = step, *(each[:3] for each in machines)
         best = _without_idle(Deal.best(machines, step))
+        if len(machines) == 1:  # those that follow compare themselves with its latest speed
+            return best
         old = self._deals.setdefault(key, best)
         old_s = old.seconds([each for each in machines if each.rank in old.ranks])
         lost_s = self._lost_s.pop(key, 0.0) + old_s - best.seconds()
