@@ -35,7 +35,7 @@ class Division:
         step = self._worker.step
         if attempt.missing:
             return self._missing_work(attempt, batches)
-        is_late = was_read and self._changes != dealer.changes
+        is_late = was_read and self._changes != dealer.changes and not self._has_all_as_before
         self.earlier = self._earlier_deal() if is_late else None
         self._changes = dealer.changes
         self._read_for = dealer.agreed.deal
@@ -57,6 +57,11 @@ class Division:
         attempt.owed_batches = len(work.sizes) - len(batches)
         attempt.dealt += [(step, rank, part.samples) for rank, each in attempt.parts.items() for part in each]
         return work
+
+    @property
+    def _has_all_as_before(self) -> bool:
+        deals = self._read_for, self.dealer.agreed.deal
+        return all(each and each.quotas().get(self._worker.rank) == 1 for each in deals)
 
     def _missing_work(self, attempt: Attempt, batches: Sequence[Batch]) -> Work:
         parts = attempt.missing

@@ -8,7 +8,7 @@ import textwrap
 import pytest
 from environments import python_with
 from joined_machines import TORCHRUN, script
-from test_split_adapters import ANYWAY, AUTO, EXACT, SPLIT, alone, assert_own_result, command
+from test_split_adapters import AUTO, EXACT, SPLIT, alone, assert_own_result, command
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 PAIR = *EXACT, "--machines", "2", "--set", "quotas=[2,1]"
@@ -166,7 +166,7 @@ def test_ddp_with_three_processes_beside_one(machines):
 def test_a_step_that_cannot_be_repeated_is_made_up(machines, habit):
     words = command("pytorch", epochs=10, **{habit: True})
     with machines.slowly():
-        first, second = (machines.join(words, *PAIR, *ANYWAY) for _ in range(2))
+        first, second = (machines.join(words, *PAIR, "--set", "cut=true") for _ in range(2))
         machines.until_batches(second, 30)
         second.signal_command()
         (machines.folder / "pause").touch()
@@ -186,8 +186,8 @@ def test_a_batch_that_one_machine_skips_is_named_once_and_both_call_the_training
         torch.save(model.state_dict(), "result.pt")
     """
     words = written(machines, code)
-    first = machines.join(words, *PAIR, *ANYWAY)
-    second = machines.join(words, *PAIR, *ANYWAY, SKIPS="yes")
+    first = machines.join(words, *PAIR, "--set", "cut=true")
+    second = machines.join(words, *PAIR, "--set", "cut=true", SKIPS="yes")
     machines.one_result(first, second)
     assert [each.output.count("has skipped its part of a batch") for each in (first, second)] == [0, 1]
     assert all("the training is not exact" in each.output for each in (first, second)), machines.outputs

@@ -41,12 +41,12 @@ class FromLoader:
     def batches(self, loader: DataLoader[Any], loop: Loop | None, is_in_train_mode: bool) -> "Epoch | None":
         """Return None if the script reads this loader for something else."""
         trains = loop is not None and loop.trains and (is_in_train_mode or "train" in loop.names)
-        if trains and is_in_train_mode and call_site() in self._sites and not _is_like(loader, self.loader):
-            self._adopt(loader)
         if not _is_like(loader, self.loader):
             if trains and self._epoch() and not (self._has_backward or self._has_forward):
                 raise refusal("reads two loaders in each step", "join them into one dataset", NO_LOADER)
-            return None
+            if not (trains and is_in_train_mode and call_site() in self._sites):
+                return None
+            self._adopt(loader)
         self.is_shared = trains or not self._sites or (loop is not None and call_site() in self._sites)
         if not self.is_shared:
             return None
