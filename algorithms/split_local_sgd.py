@@ -10,7 +10,8 @@ Adam and clipping divide a gradient by its size, which is mostly noise. With the
 is 1 / sqrt(f) times as large. So one machine would have moved by G Delta. If the workers take whole steps in turns,
 each f_j is 1, and that is the sum of their changes. Taking it at once would overshoot wherever each worker has already
 reached the minimum. So a part waits in m, and only reaches the weights that keep their direction. In G, a worker with
-fewer steps than the busiest one counts less, in proportion. The constants come from the tuning set of scripts/worth.
+fewer steps than the busiest one counts less, in proportion. The constants come from the tuning set of scripts/worth
+in commit 9d4f8c29.
 
 With overlap, the mean arrives some steps later. Each worker then replaces its Delta_j by the change of theta, and keeps
 what it has learned since. A lone worker's model is never changed.

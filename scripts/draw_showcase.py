@@ -20,8 +20,7 @@ from distsgd.runner.studies.study_runs import cells_of, found
 
 SHOWCASE = Path("results/showcase")  # relative, because the pages print it
 # These studies belong to no paper.
-STUDIES = {"text": "text/methods", "communication": "communication/trade", "fast_gpu": "communication/fast_gpu"}
-STUDIES |= {study.name: study.name for study in catalogue.of_paper("questions")}
+STUDIES = {"text": "text/methods", "questions": "questions/tuning"}
 IN_README = "sgp-scaling-paper"  # the README has its caption
 README_SIZE = 4.0, 2.8
 SHORTER = {  # the names under which the manual links to some figures

@@ -8,6 +8,7 @@ import argparse
 import math
 import re
 import sys
+from contextlib import closing
 from copy import deepcopy
 from functools import cache
 from itertools import cycle
@@ -20,7 +21,6 @@ from configuring import configure
 from matplotlib import colormaps
 from matplotlib.figure import Figure
 from measured_rows import CLUSTERS, METHODS, Row, read_rows
-from timing.simulating import run_and_close
 
 from distsgd.errors import ConfigError
 from distsgd.runner.cluster.caveats import FASTEST_TCP
@@ -61,7 +61,8 @@ def predicted_ms(row: Row, textbook: bool = False) -> float:
     if row["operation"] == "local steps":
         config["algorithm"]["period"] = row["steps"]
     simulation = Simulation(config, torch.device("cpu"), row["steps"])
-    run_and_close(simulation)
+    with closing(simulation):
+        simulation.run(lambda worker, x: None)
     broadcast_s: float = row["steps"] * (row["broadcast_bytes"] or 0) / simulation.cluster.network.inter.rate()
     return 1e3 * (simulation.cluster.engine.now + broadcast_s)
 

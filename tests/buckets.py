@@ -4,8 +4,8 @@ import os
 import uuid
 
 import pytest
-from networks.s3_proxy import proxy_before
-from networks.s3_server import S3Server
+from s3_proxy import proxy_before
+from s3_server import S3Server
 
 __all__ = ["proxy", "server", "url"]
 

@@ -7,17 +7,9 @@ import re
 import runpy
 import shlex
 from pathlib import Path
-from statistics import mean
 
 import pytest
 from commandline import type_in
-from contest import rematch, report
-from contest.kept import Kept, refuse
-from contest.standings import Standings
-from suite import report as learning
-from suite.halves import HELD_OUT
-from suite.kept import Kept as KeptTrainings
-from suite.ways import OURS
 
 ROOT = Path(__file__).parent.parent
 DETAILS = [page for page in sorted(ROOT.glob("results/*/*.md")) if "[The manual](" in page.read_text()]
@@ -131,41 +123,10 @@ def test_links_lead_somewhere(page: Path) -> None:
             assert anchor in [re.sub(r"[^\w -]", "", heading).replace(" ", "-") for heading in headings], link
 
 
-def test_the_race_quotes_the_kept_runs():
-    standings = Standings(Kept(ROOT / "results/race/runs.jsonl", refuse))
-    assert report.table(report.timed_rows(standings)) in (ROOT / "results/race/timed.md").read_text()
-    rules = (ROOT / "results/race/rules.md").read_text()
-    assert report.table(report.summary_rows(standings)) in rules
-    assert all(f"reached {row[1]}" in rules for row in rematch.rows(standings)[1:])
-    best = re.search(r"\| distsgd, best fixed \| (\S+) \| (\S+) \| (\S+) ", rules)
-    assert f"{best[1]}, {best[2]} and {best[3]} times" in (ROOT / "docs/measurements.md").read_text()
-
-
-def test_the_benchmark_of_learning_quotes_the_kept_runs():
-    kept, page = KeptTrainings(ROOT / "results/learning/runs.jsonl"), (ROOT / "docs/measurements.md").read_text()
-    tables = (ROOT / "results/learning/tables.md").read_text()
-    assert learning.with_tables(tables, kept) == tables
-    found = [learning.speedup(kept, HELD_OUT, training, OURS[0]) for training in HELD_OUT.trainings]
-    assert f"{min(found):.1f} to {max(found):.1f} times fewer steps" in page
-    assert f"That is {learning.share(kept, HELD_OUT, OURS[0]):.2f} of AllReduce's speed-up" in page
-    assert max(end.traffic for t in HELD_OUT.trainings for end in kept.together(t, OURS[0], HELD_OUT.seeds)) < 1 / 200
-
-
-def test_the_study_of_a_tiny_model_quotes_the_kept_runs() -> None:
-    seconds = runpy.run_path(str(ROOT / "scripts/readme_figure.py"))["seconds_by_method"]()
-    for method in ("AllReduce (DDP)", "Streaming DiLoCo, 4 bits", "one machine alone"):
-        assert f"| {mean(seconds[method]):.0f} |" in (ROOT / "results/methods/tiny_model.md").read_text()
-
-
 def test_the_comparison_with_real_clusters_is_up_to_date(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(ROOT / "scripts")
     script = runpy.run_path(str(ROOT / "scripts/predicted_and_measured.py"))
     assert script["page"](script["compare"]()) == script["PAGE"].read_text()
-
-
-def test_the_comparison_of_model_sizes_is_up_to_date():
-    script = runpy.run_path(str(ROOT / "scripts/model_sizes.py"))
-    assert script["page"](script["speedups"]()) == script["PAGE"].read_text()
 
 
 def test_the_example_model_trains(tmp_path: Path) -> None:

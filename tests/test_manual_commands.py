@@ -11,15 +11,17 @@ import subprocess
 
 import command_reference
 import pytest
+import torch
 import typer
 from test_manual import PAGES, ROOT, blocks
-from timing.simulating import summary_of
 from typer.testing import CliRunner
 
 from distsgd.cli.main import parser
 from distsgd.participant.building import FLAGS
 from distsgd.runner import experiments, main
 from distsgd.runner.configuration.resolve import resolve
+from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.studies import catalogue
 from distsgd.split_batch.settings import Settings
 
@@ -49,12 +51,15 @@ def test_run_experiment_knows_every_key_and_option(line, tmp_path, monkeypatch):
 
 @pytest.mark.slow_after_first
 @pytest.mark.parametrize("line", [line for line in typed("run-experiment") if not NEEDS_MORE.search(line)])
-def test_a_training_runs(line):
+def test_a_training_runs(line, tmp_path):
     replaced = "launcher=", "steps=", "epochs=", "seed=", "--baseline"
     words = [word for word in shlex.split(line) if not word.startswith(replaced)]
     shorter = ["launcher=simulated", "steps=9", "device=cpu", *["gpus_per_node=1"] * ("gpus_per_node" not in line)]
     [configs] = main.parse([*words, *shorter]).composed
-    assert all(math.isfinite(summary_of(resolve(config))["loss_mean_model"]) for config, _ in configs)
+    for number, (config, _) in enumerate(configs):
+        (folder := tmp_path / str(number)).mkdir()
+        simulate(resolve(config), folder, torch.device("cpu"))
+        assert math.isfinite(RunFolder(folder).summary()["loss_mean_model"])
 
 
 @pytest.mark.slow
@@ -112,8 +117,8 @@ def test_the_index_names_every_file(folder):
 @pytest.mark.parametrize(
     ("folder", "named_as_a_whole"),
     [
-        ("scripts", {"contest", "suite", "peers"}),
-        ("results", {"fashion_mnist", "published", "race", "shakespeare", "showcase"}),
+        ("scripts", {"whole_job"}),
+        ("results", {"published", "showcase"}),
     ],
 )
 def test_the_index_names_every_file_in_the_topic_folders(folder, named_as_a_whole):

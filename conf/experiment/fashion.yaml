@@ -1,5 +1,5 @@
 # @package _global_
-# Accuracy on Fashion-MNIST: lenet, 4 workers, 5 epochs. The table is in results/.
+# Accuracy on Fashion-MNIST: lenet, 4 workers, 5 epochs.
 defaults:
   - override /dataset: fashion_mnist
   - override /model: lenet

@@ -195,8 +195,8 @@ def batch_gain(workers: float) -> float:
 def steps_saved(choice: Choice, workers: float, total_steps: int, parameters: float = STUDIED_PARAMETERS) -> float:
     """Return how many times as many steps one machine needs for the same loss.
 
-    The numbers are fitted to the tuned trainings of scripts/benchmark_learning.py, to results/choosing/intervals.csv
-    and to the study sizes/methods.
+    The numbers are fitted to the tuned trainings of benchmark_learning.py (commit 9d4f8c29), to
+    results/choosing/intervals.csv and to the study sizes/methods.
     """
     for_length = 0.1 * math.log2(total_steps / 400)
     if choice.period is None:

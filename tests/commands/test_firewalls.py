@@ -1,22 +1,22 @@
-"""Machines behind firewalls and NATs train together, and each is killed once. scripts/firewalls.py checks the rest."""
+"""Machines behind firewalls and NATs train together, and each is killed once. The script checks the rest."""
 
 import itertools
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
-from commandline import environment
+from commandline import TESTS, environment
 from networks import internet
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
-SCRIPT = Path(internet.__file__).parents[1] / "firewalls.py"
+SCRIPT = TESTS / "firewalled/three_machines.py"
 
 
 def train(case):
-    command = [sys.executable, SCRIPT, "--place", case[0], "--program", case[1]]
-    return subprocess.run(command, env=environment(), capture_output=True, text=True)
+    command = [sys.executable, SCRIPT, *case]
+    paths = f"{TESTS.parent}:{TESTS}:{TESTS / 'quick_start'}:{TESTS.parent / 'scripts'}"
+    return subprocess.run(command, env=environment(PYTHONPATH=paths), capture_output=True, text=True)
 
 
 @pytest.mark.needs("minio", "firewall")

@@ -1,6 +1,5 @@
 """Workers are really killed and frozen during runs with failures.collective=continue."""
 
-import importlib
 import os
 import resource
 import signal
@@ -9,9 +8,9 @@ import pytest
 from commandline import content, finish, rows, runs, start, the_run, type_in, until
 from harness import configure
 from refusals import refused
+from replaying import replay
 
 from distsgd.core.elastic.rendezvous import Rendezvous
-from distsgd.runner.config import conf_dir
 from distsgd.runner.identity import identity
 from distsgd.runner.runs import checkpoints
 
@@ -102,9 +101,8 @@ def test_the_simulator_gives_the_same_bits_for_the_same_absence(tmp_path, monkey
     assert [row["step"] for row in rows(run.folder / "evaluations.jsonl")] == [200, 400, 600]
     assert (run.folder / f"log/rank-0000{victim}.log").read_text().count("step 0") == 1
 
-    for folder in (tmp_path, conf_dir().parent / "scripts"):
-        monkeypatch.syspath_prepend(folder)
-    simulated = importlib.import_module("storm").replay([*RUN, *typed], absences)
+    monkeypatch.syspath_prepend(tmp_path)
+    simulated = replay([*RUN, *typed], absences)
     for key in ("loss_mean_model", "loss_workers_mean", "present_share", "steps_lost"):
         assert summary[key] == simulated[key], key
     table = type_in("table", "--format", "csv", command="experiments", cwd=tmp_path).stdout

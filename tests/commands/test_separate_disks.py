@@ -2,7 +2,6 @@
 
 import contextlib
 import glob
-import importlib
 import os
 import re
 import shutil
@@ -12,13 +11,13 @@ from pathlib import Path
 import pytest
 from commandline import SMALL, content, finish, rows, runs, session, start, the_run, type_in, until
 from networks.reserved_port import reserved_port
+from s3_server import S3Server
 from safetensors.torch import load_file
 from saved_scores import assert_has_score
 from test_real_failures import MODEL, PATIENT
 from test_several_machines import on_node, scores
 from torch import nn
 
-from distsgd.runner.config import conf_dir
 from distsgd.runner.runs import checkpoints
 
 pytestmark = pytest.mark.multiproc
@@ -131,12 +130,10 @@ def test_node_0_returns_with_an_empty_disk_and_gets_the_whole_run(machines):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("place", ["address", pytest.param("bucket", marks=pytest.mark.needs("minio"))])
-def test_the_newest_checkpoint_wins_wherever_it_is(machines, place, monkeypatch, request):
+def test_the_newest_checkpoint_wins_wherever_it_is(machines, place, request):
     if place == "bucket":
-        monkeypatch.syspath_prepend(conf_dir().parent / "scripts")
-        s3 = importlib.import_module("networks.s3_server")
         request.addfinalizer((stack := contextlib.ExitStack()).close)
-        server = stack.enter_context(s3.S3Server(machines.disk("bucket")))
+        server = stack.enter_context(S3Server(machines.disk("bucket")))
         machines.place, machines.variables = f"{server.url}/run", machines.variables | server.environment
     # A bucket keeps the records of the killed workers, so the new ones wait for three times detection_s.
     typed = SURVIVING if place == "bucket" else (*SURVIVING, PATIENT)

@@ -1,6 +1,5 @@
 """A run of `run-experiment` leaves out a worker with NaN or absurd values, as the simulator does an absent one."""
 
-import importlib
 import math
 import time
 from unittest import mock
@@ -9,10 +8,10 @@ import pytest
 import torch.distributed as dist
 from harness import SMALL, configure, run_processes
 from methods import CPU
+from replaying import replay
 
 from distsgd.core.elastic import lifecycle, timing
 from distsgd.core.files import read_json
-from distsgd.runner.config import conf_dir
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.training.components import Parts
@@ -81,15 +80,12 @@ def summary_of(typed, folder, *fault):
         (EAGER, 0, 6, math.nan, 12),
     ],
 )
-def test_the_simulator_gives_the_same_bits_without_the_culprit(
-    tmp_path, monkeypatch, typed, culprit, bad_step, factor, back_at
-):
+def test_the_simulator_gives_the_same_bits_without_the_culprit(tmp_path, typed, culprit, bad_step, factor, back_at):
     summary = summary_of(typed, tmp_path, [culprit], bad_step, factor, back_at)
     [(rank, before, last)] = absences = read_json(tmp_path / "absences.json")["absences"]
     assert (rank, summary["diverged_at"]) == (culprit, None)
     assert before < bad_step <= last <= back_at
-    monkeypatch.syspath_prepend(conf_dir().parent / "scripts")
-    simulated = importlib.import_module("storm").replay([*RUN, *typed], absences)
+    simulated = replay([*RUN, *typed], absences)
     for key in ("loss_mean_model", "loss_workers_mean", "steps_lost"):
         assert summary[key] == simulated[key], key
 

@@ -5,8 +5,8 @@ from dataclasses import replace
 from itertools import pairwise, product
 from statistics import fmean, geometric_mean
 
+import intervals
 import pytest
-import study_intervals
 from harness import configure
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -60,16 +60,16 @@ def test_the_choice_can_be_built_fits_and_is_no_slower_than_allreduce(facts):
 
 def test_the_rules_fit_the_kept_runs():
     """Compare each choice with AllReduce in runs of the same length, because only that ratio decides."""
-    workers = study_intervals.WORKERS
+    workers = intervals.WORKERS
 
     def off_by(steps, choice):
-        found = geometric_mean(study_intervals.speedup(task, steps, choice) for task in study_intervals.TASKS)
+        found = geometric_mean(intervals.speedup(task, steps, choice) for task in intervals.TASKS)
         return math.log(steps_saved(choice, workers, steps) / found)
 
     errors = [
         abs(off_by(steps, each) - off_by(steps, Choice()))
-        for steps in study_intervals.LENGTHS
-        for each in study_intervals.choices(steps)
+        for steps in intervals.LENGTHS
+        for each in intervals.choices(steps)
         if not each.outer_lr or each.outer_momentum == outer_momentum(each.method, each.period, steps)
         if each.compression != SPARSE or choosing.suits_sparseloco(each.period, steps)
     ]

@@ -42,8 +42,8 @@ def run(commit: str, tree: Path, folder: Path) -> None:
 
 def run_with_a_bucket(commit: str, tree: Path, folder: Path) -> None:
     """Also copy the bucket's objects into the folder."""
-    sys.path.append(str(HERE.parents[1] / "scripts"))
-    from networks.s3_server import S3Server
+    sys.path += [str(HERE.parent), str(HERE.parents[1] / "scripts")]
+    from s3_server import S3Server
 
     for name in [name for name in os.environ if name.startswith("AWS_")]:
         del os.environ[name]

@@ -2,7 +2,7 @@ title: Eleven methods on models of 20 thousand, 200 thousand and 1 million param
 source: not in a paper
 notes:
   - As at the start of a race, all methods use the learning rate that is best on one machine (sizes/tuning).
-  - It needs Debian's dict-gcide and dataset-fashion-mnist. scripts/model_sizes.py compares the rankings.
+  - It needs Debian's dict-gcide and dataset-fashion-mnist.
 table: {by: [dataset, model.width, model.hidden, method, workers, epochs], values: [loss, training_time_s]}
 common:
   virtual: optimizer=adamw_matrices seed=0

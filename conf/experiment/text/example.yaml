@@ -1,7 +1,7 @@
 title: Four machines against one, on the README's language-model example
 source: not in a paper
 notes:
-  - Methods that are the same as another one in this example are left out. docs/measurements.md lists them.
+  - Methods that are the same as another one in this example are left out.
 of: example_{scale}
 table: {by: [method, workers], values: [loss, speedup_over_one, bytes_sent], sort: loss}
 virtual:

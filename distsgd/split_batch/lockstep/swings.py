@@ -2,7 +2,7 @@
 
 A machine's gradient differs from the mean by the noise of its samples, which is new in each step. If its provisional
 step overshoots, its next gradient differs in the opposite direction. The constants come from the tuning set of
-scripts/worth.
+scripts/worth in commit 9d4f8c29.
 """
 
 import math

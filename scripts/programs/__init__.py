@@ -1,1 +1,0 @@
-"""The parts of `check_programs.py`. Start reading at `rows.py`."""

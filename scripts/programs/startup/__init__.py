@@ -1,1 +1,0 @@
-"""This folder goes on the PYTHONPATH of the programs."""

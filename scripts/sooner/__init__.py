@@ -1,1 +1,0 @@
-"""The race of `distsgd start` against the fastest machine alone. Start reading at `__main__.py`."""

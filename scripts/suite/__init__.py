@@ -1,1 +1,0 @@
-"""The trainings and reports of benchmark_learning.py."""

@@ -1,1 +1,0 @@
-"""Models and training loops that the scripts run."""
