@@ -1,13 +1,8 @@
-"""Lists the flags of `distsgd` and `experiments`, as their parsers describe them.
-
-python scripts/command_reference.py            prints the list
-python scripts/command_reference.py --write    puts it into docs/commands.md
-"""
+"""Lists the flags of `distsgd` and `experiments`, as their parsers describe them. The site appends this to a page."""
 
 import argparse
 import re
 from collections.abc import Iterable, Iterator
-from pathlib import Path
 from typing import Any
 
 import typer
@@ -15,13 +10,11 @@ import typer
 from distsgd.cli.main import parser
 from distsgd.runner import experiments
 
-PAGE = Path(__file__).parents[1] / "docs/commands.md"
-MARK = "<!-- scripts/command_reference.py writes the rest of this page -->\n"
 Row = tuple[str, str]  # how it is typed, and what it means
 
 
 def reference() -> str:
-    return "\n## `distsgd`\n" + "".join(of_distsgd()) + "\n## `experiments`\n" + "".join(of_experiments())
+    return "".join([*of_distsgd(), *of_experiments()])
 
 
 def of_distsgd() -> Iterator[str]:
@@ -67,14 +60,5 @@ def _as_sentence(note: str) -> str:
     return f"{note[0].upper()}{note[1:]}."
 
 
-def main() -> None:
-    reader = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    reader.add_argument("--write", action="store_true")
-    if reader.parse_args().write:
-        PAGE.write_text(PAGE.read_text().partition(MARK)[0] + MARK + reference())
-    else:
-        print(reference())
-
-
 if __name__ == "__main__":
-    main()
+    print(reference())

@@ -85,18 +85,15 @@ def test_distsgd_knows_every_command_and_flag(line):
 
 
 def test_the_reference_has_the_parsers_commands_and_flags():
-    """Run `python scripts/command_reference.py --write`. Typer's versions word the same help differently."""
-
-    def flags(text):
-        return re.findall(r"^### .*|(?<=^\| `)-[\w-]+", text, re.MULTILINE)
-
-    written = command_reference.PAGE.read_text().partition(command_reference.MARK)[2]
-    assert flags(written) == flags(command_reference.reference())
-    assert all(section in written for section in command_reference.of_distsgd())
+    sections = dict(re.findall(r"### `(.*?)`\n(.*?)(?=\n### |\Z)", command_reference.reference(), re.DOTALL))
+    assert "| `--method " in sections["distsgd start"]
+    for name, command in typer.main.get_command(experiments.app).commands.items():
+        flags = {flag for each in command.params if not each.hidden for flag in each.opts if flag.startswith("--")}
+        assert flags <= {*re.findall(r"--[\w-]+", sections[f"experiments {name}"])}
 
 
 def test_the_reference_has_every_key_of_set_and_every_variable():
-    page = command_reference.PAGE.read_text()
+    page = (ROOT / "docs/commands.md").read_text()
     source = "".join(each.read_text() for folder in ("distsgd", "runner") for each in (ROOT / folder).rglob("*.py"))
     internal = {f"DISTSGD_{name}" for name in ("AGAIN", "INSIDE_RUN", "JOINED", "UNNEEDED", "WORKER_STORE")}
     assert {*re.findall(r"DISTSGD_[A-Z_]+", page)} == {*re.findall(r"DISTSGD_[A-Z_]+", source)} - internal

@@ -4,7 +4,7 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-sys.path[:0] = [str(ROOT), str(ROOT / "docs/site")]
+sys.path[:0] = [str(ROOT), str(ROOT / "docs/site"), str(ROOT / "scripts")]
 
 project = html_title = "distsgd"
 extensions = ["myst_parser", "sphinx.ext.autodoc", "pages", "linked_files", "docstrings"]

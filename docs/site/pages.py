@@ -1,8 +1,9 @@
-"""Add what Sphinx needs and a git host does not: the navigation, a title for every page, and index.html."""
+"""Add what Sphinx needs and a git host does not: the navigation, the flags, a title for every page, and index.html."""
 
 import re
 import shutil
 
+from command_reference import reference
 from sphinx.application import Sphinx
 
 BESIDE_THE_INDEX = {
@@ -23,13 +24,20 @@ def navigation(index: str) -> str:
 
 
 def complete(app: Sphinx, page: str, source: list[str]) -> None:
-    """Append the navigation to the home page. Give a title to result tables, which stay out of the navigation."""
+    """Append the navigation and the flags. Give a title to result tables, which stay out of the navigation."""
     if page == app.config.root_doc:
         source[0] += "\n" + navigation((app.confdir.parent / "README.md").read_text())
+    elif page == "docs/commands":
+        source[0] += reference()
     elif page.startswith("results/"):
         app.env.metadata[page]["orphan"] = True
         if not source[0].startswith("# "):
             source[0] = f"# {page}.md\n{source[0]}"
+
+
+def outdated(*_: object) -> list[str]:
+    """Read the page of commands in every build, because its flags change without its file."""
+    return ["docs/commands"]
 
 
 def copy_home(app: Sphinx, error: Exception | None) -> None:
@@ -39,4 +47,5 @@ def copy_home(app: Sphinx, error: Exception | None) -> None:
 
 def setup(app: Sphinx) -> None:
     app.connect("source-read", complete)
+    app.connect("env-get-outdated", outdated)
     app.connect("build-finished", copy_home)
