@@ -147,11 +147,13 @@ def test_alone_a_script_that_reads_ahead_keeps_its_bits(machines):
     assert_own_result(machines, expected, machines.join(words, *SPLIT), tolerance=0)
 
 
-def test_a_script_that_reads_ahead_stays_exact_when_only_the_deal_changes(machines):
-    words = command("pytorch", reads_ahead=True)
+@pytest.mark.parametrize("cut", ["true", "null"])
+def test_a_script_that_reads_ahead_stays_exact_when_only_the_deal_changes(machines, cut):
+    """Unless it is told to, the second machine does not help."""
+    words = command("pytorch", reads_ahead=True, shortest=10)
     expected = alone(machines, words)
-    pair = [machines.join(words, *PAIR) for _ in range(2)]
-    assert_own_result(machines, expected, *pair)
+    pair = [machines.join(words, *PAIR, "--set", f"cut={cut}") for _ in range(2)]
+    assert_own_result(machines, expected, *pair[: 1 + (cut == "true")])
     assert "is not exact" not in pair[0].output
 
 
