@@ -1,7 +1,7 @@
 """Train one model on many machines, and compare the ways to do it.
 
 `DistributedOptimizer` adds a method to your own training loop. `run` and `simulate` start what `run-experiment` would,
-and return a `Run`. `runs` returns all results as a DataFrame, and `table` and `plot` compare them.
+and return a `Run`. `sweep` makes many. `runs` returns all results as a DataFrame, and `table` and `plot` compare them.
 
 These names are stable (docs/api.md). Each is imported on first use, so `import distsgd` loads neither torch nor pandas.
 """
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from distsgd.entry_points import lacking as _lacking
 from distsgd.errors import ConfigError, DistsgdError, LoopError, RunFailedError
 
-__all__ = ["DistributedOptimizer", "Run", "plot", "run", "runs", "simulate", "table"]
+__all__ = ["DistributedOptimizer", "Run", "plot", "run", "runs", "simulate", "sweep", "table"]
 __all__ += ["ConfigError", "DistsgdError", "LoopError", "RunFailedError"]
 __all__ += ["Algorithm", "Encoding", "Group", "Handle", "Mixing", "State", "Stepwise", "Topology", "Worker"]
 __all__ += ["Dataset", "InMemory", "Span"]
@@ -25,7 +25,7 @@ MODULES = {
     "api.all_runs": ["runs"],
     "api.one_run": ["Run"],
     "api.reports": ["plot", "table"],
-    "api.starting": ["run", "simulate"],
+    "api.starting": ["run", "simulate", "sweep"],
     "participant.optimizer": ["DistributedOptimizer"],
     "runner.data.dataset": ["Dataset", "InMemory"],
     "runner.schedules": ["Span"],
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from distsgd.api.all_runs import runs
     from distsgd.api.one_run import Run
     from distsgd.api.reports import plot, table
-    from distsgd.api.starting import run, simulate
+    from distsgd.api.starting import run, simulate, sweep
     from distsgd.participant.optimizer import DistributedOptimizer
     from distsgd.runner.data.dataset import Dataset, InMemory
     from distsgd.runner.schedules import Span

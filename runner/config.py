@@ -95,9 +95,9 @@ def plain(composed: DictConfig, choices: dict[str, str | None]) -> Composed:
     return config
 
 
-def checked(config: Composed, overrides: Sequence[str] = ()) -> Composed:
+def checked(config: Composed, typed: Sequence[str] = ()) -> Composed:
     """Record the typed keys and the corrections, and refuse values that are wrong on any machine."""
-    config["typed"] = [override.lstrip("+").partition("=")[0] for override in overrides]
+    config["typed"] = [*typed]
     for group, option in config.choices.items():
         if ".." in str(option).split("/"):  # option names become part of a run's path
             raise ConfigError(group, option, f"must be below the folder {group}/ of conf or --config-dir")

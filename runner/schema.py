@@ -348,11 +348,6 @@ class Config(Settings):
         return self.ranks * self.batch_size
 
 
-Cell = tuple[Config, list[str]]
-"""One resolved configuration of a command line, and the overrides that made it."""
-ComposedCell = tuple[Composed, list[str]]
-
-
 def mapping(config: Settings) -> dict[str, Any]:
     """Return the configuration as a tree, for keys that are only known by name."""
     return config

@@ -23,8 +23,8 @@ from matplotlib.figure import Figure
 from distsgd.runner.claims.answers import interval
 from distsgd.runner.claims.assumptions import Conditions
 from distsgd.runner.claims.evidence import Evidence, Values
+from distsgd.runner.request import catalogue
 from distsgd.runner.runs.archives import kept_beside
-from distsgd.runner.studies import catalogue
 from distsgd.runner.studies.study_runs import runs_of
 
 DILOCO: Conditions = {

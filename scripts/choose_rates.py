@@ -25,18 +25,19 @@ from statistics import mean
 
 import yaml
 
-from distsgd.runner import main as command_line
+from distsgd.runner.commands.running import prepare
 from distsgd.runner.commands.tuning import tune
 from distsgd.runner.config import RATES, conf_dir
-from distsgd.runner.configuration.compose import compose_all
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.report.curves import mean_height, top1_curve
+from distsgd.runner.request import catalogue
+from distsgd.runner.request.compose import compose_all
+from distsgd.runner.request.file_format import SCALES
+from distsgd.runner.request.parsing import parse
+from distsgd.runner.request.request import Request, Setting
 from distsgd.runner.runs.finding import read_run
 from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.runs.run import Run
-from distsgd.runner.studies import catalogue
-from distsgd.runner.studies.file_format import SCALES
-from distsgd.runner.tuning.lines import Lines
 from distsgd.runner.tuning.search import searches_of
 
 HEAD = "# Learning rates{}, by scale and method. Written by scripts/choose_rates.py; do not edit.\n"
@@ -48,7 +49,7 @@ Scores = dict[str, dict[float, list[float]]]
 
 def key_of(study: catalogue.Study, scale: str) -> str:
     """Return the learning-rate key that the study sweeps."""
-    return next(key for key in RATES if f"{key}=" in " ".join(study.whole_lines(scale)[0]))
+    return next(key for key in RATES if key in study.whole_lines(scale)[0].keys)
 
 
 def score_of(run: Run) -> float:
@@ -74,12 +75,12 @@ def tried(
     """Return the scores and the command line of each method. Words that all lines of `whole` share are left out."""
     kind = key_of(study, scale).partition(".")[2]
     commands, every = study.commands(scale), whole.commands(scale)
-    lines = compose_all([[*command, f"results_dir={results_dir}"] for command in commands])
+    lines = compose_all([command.with_values({"results_dir": results_dir}) for command in commands])
     found: Scores = {}
     line_of = {}
     for command, cells in zip(commands, lines, strict=True):
         words = entry_of(study, command, every)
-        line_of[words] = command
+        line_of[words] = command.words
         for composed, _ in cells:
             config = resolve(composed)
             rate, folder = float(config.optimizer[kind]), run_folder(config)
@@ -92,20 +93,20 @@ def tried(
     return found, line_of
 
 
-def entry_of(study: catalogue.Study, command: list[str], every: list[list[str]]) -> str:
+def entry_of(study: catalogue.Study, command: Request, every: list[Request]) -> str:
     """Return the words under which tuned.yaml records the rate of a command line."""
-    return " ".join(word for word in command if word.partition("=")[0] in study.by and not shared(word, every))
+    return " ".join(str(each) for each in command if each.key in study.by and not shared(each, every))
 
 
 def searched(study: catalogue.Study, scale: str, results_dir: Path) -> dict[str, float]:
     """Run the search for each line of a tuning study, and return the rates."""
     words = [f"experiment={study.name}", f"scale={scale}", f"{key_of(study, scale)}=tune", f"results_dir={results_dir}"]
-    command = command_line.parse([*words, "seed=0"])
-    searches = searches_of(command_line.plan(command))
-    if tune(searches, Lines(command.words)) or not all(search.best for search in searches):
+    request = parse([*words, "seed=0"])
+    searches = searches_of(prepare(request).runs)
+    if tune(searches, request) or not all(search.best for search in searches):
         raise SystemExit("some searches have found no rate, so none is recorded")
     every = study.commands(scale)
-    return {entry_of(study, search.words, every): search.best for search in searches if search.best}
+    return {entry_of(study, search.settings, every): search.best for search in searches if search.best}
 
 
 def ranked(scores: dict[float, list[float]]) -> list[float]:
@@ -113,9 +114,9 @@ def ranked(scores: dict[float, list[float]]) -> list[float]:
     return sorted(scores, key=lambda rate: (-mean(scores[rate]), rate))
 
 
-def shared(word: str, commands: list[list[str]]) -> bool:
-    """Return whether there are several lines and all of them have this word."""
-    return len(commands) > 1 and all(word in command for command in commands)
+def shared(setting: Setting, commands: list[Request]) -> bool:
+    """Return whether there are several lines and all of them have this setting."""
+    return len(commands) > 1 and all(setting in command for command in commands)
 
 
 def write_finalists(

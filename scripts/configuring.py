@@ -3,15 +3,16 @@
 import tempfile
 
 from distsgd.runner.config import conf_dir
-from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.resolve import resolve
+from distsgd.runner.request.compose import compose
+from distsgd.runner.request.request import Request
 from distsgd.runner.schema import Config
 
 
 def configure(*arguments: str) -> Config:
     """Return the resolved configuration that `run-experiment` would make from these arguments."""
     with tempfile.TemporaryDirectory() as folder:
-        [(config, _)] = compose([*arguments, f"results_dir={folder}"])
+        [(config, _)] = compose(Request.of([*arguments, f"results_dir={folder}"]))
         return resolve(config)
 
 

@@ -21,7 +21,6 @@ from memory.worker_life import MODEL_BYTES, WIDTHS, phases, plain_sgd, short_lif
 
 from distsgd.core.conf.options import options_of, read_option
 from distsgd.core.survival import check_survives, sends_early
-from distsgd.runner.configuration.compose import compose_all
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.errors import ConfigError
@@ -30,6 +29,8 @@ from distsgd.runner.planning import memory
 from distsgd.runner.planning.clock import Asked
 from distsgd.runner.planning.methods import TIMES_ALONE
 from distsgd.runner.planning.plan import WELL_KNOWN
+from distsgd.runner.request.compose import compose_all
+from distsgd.runner.request.request import Request
 from distsgd.runner.schema import Config
 from distsgd.runner.training.components import assemble
 
@@ -76,7 +77,7 @@ def cases(methods: Sequence[str]) -> Iterator[Words]:
 
 
 def configured(words: Words, launch: Words) -> Config:
-    [[(config, _)]] = compose_all([[*launch, *CLUSTER, *words]])
+    [[(config, _)]] = compose_all([Request.of([*launch, *CLUSTER, *words])])
     return resolve(config)
 
 

@@ -14,7 +14,7 @@ from distsgd.runner.commands.report import TITLES, page_of
 from distsgd.runner.report.figures import save
 from distsgd.runner.report.finishing import for_a_paper
 from distsgd.runner.report.formats import Table, markdown
-from distsgd.runner.studies import catalogue
+from distsgd.runner.request import catalogue
 from distsgd.runner.studies.presentation import figures_of, table_of
 from distsgd.runner.studies.study_runs import cells_of, found
 

@@ -33,8 +33,9 @@ from distsgd.core.conf.build import locate
 from distsgd.core.memory import VectorMemory
 from distsgd.errors import as_typed
 from distsgd.runner.config import conf_dir
-from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.resolve import resolve
+from distsgd.runner.request.compose import compose
+from distsgd.runner.request.request import Request
 from distsgd.runner.runtimes.gradients import NoGradients
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
 from distsgd.runner.schema import Composed, Config, mapping
@@ -168,7 +169,7 @@ def composed() -> Composed:
     """Compose the shared settings once, because composing takes longer than a run."""
     setting = ("launcher=simulated", "problem=none", "cost=resnet50_v100", "device=cpu", "batch_size=1")
     place = f"results_dir={tempfile.gettempdir()}"
-    [(config, _)] = compose([*setting, f"nodes={WORKERS}", "gpus_per_node=1", place])
+    [(config, _)] = compose(Request.of([*setting, f"nodes={WORKERS}", "gpus_per_node=1", place]))
     return config
 
 

@@ -12,10 +12,10 @@ import json
 from collections.abc import Sequence
 from pathlib import Path
 
+from distsgd.runner.request import catalogue
+from distsgd.runner.request.file_format import SCALES
 from distsgd.runner.runs import archives
 from distsgd.runner.runs.run import Run
-from distsgd.runner.studies import catalogue
-from distsgd.runner.studies.file_format import SCALES
 from distsgd.runner.studies.study_runs import cells_of, found
 
 

@@ -9,8 +9,13 @@ import torch
 from rank_pool import run_processes
 from torch import Tensor
 
-from distsgd.runner.configuration.compose import compose
+from distsgd.runner.commands.running import prepare
 from distsgd.runner.configuration.resolve import resolve
+from distsgd.runner.plan.plan import compose_parts
+from distsgd.runner.plan.planned_run import PlannedRun
+from distsgd.runner.request.compose import compose
+from distsgd.runner.request.parsing import parse, studies_of
+from distsgd.runner.request.request import ComposedRun, Request
 from distsgd.runner.schema import Config
 from distsgd.runner.training.components import Parts, assemble
 from distsgd.runner.training.simulation import Simulation
@@ -24,8 +29,19 @@ HEAVY_BALL = ("optimizer.nesterov=false", "optimizer.momentum=0.9", "optimizer.w
 def configure(*overrides: str, results_dir: str | Path | None = None) -> Config:
     """Return the resolved configuration that these command-line overrides give."""
     with tempfile.TemporaryDirectory() as folder:
-        [(config, _)] = compose([*overrides, f"results_dir={results_dir or folder}"])
+        [(config, _)] = compose(Request.of([*overrides, f"results_dir={results_dir or folder}"]))
         return resolve(config)
+
+
+def composed_parts(arguments: list[str]) -> list[list[ComposedRun]]:
+    """Return the composed runs of each study of a command line, or else its own."""
+    request = parse(arguments)
+    return compose_parts(request, studies_of(request))
+
+
+def planned_runs(arguments: list[str]) -> list[PlannedRun]:
+    """Return the runs of a command line, and print what run-experiment announces."""
+    return [*prepare(parse(arguments)).runs]
 
 
 def pretend_a100s(monkeypatch: pytest.MonkeyPatch, count: int) -> None:

@@ -9,7 +9,7 @@ from unittest import mock
 
 MODULES = (
     *("distsgd.runner.launchers.preload", "distsgd.runner.launchers.process", "distsgd.runner.main"),
-    *("distsgd.runner.launchers.launch", "distsgd.runner.experiments", "distsgd.runner.configuration.sweeps"),
+    *("distsgd.runner.launchers.launch", "distsgd.runner.experiments", "distsgd.runner.request.sweeps"),
     *(
         "torch._dynamo",
         "torch.distributed.fsdp",
@@ -32,7 +32,9 @@ for method in pkgutil.iter_modules(importlib.import_module("distsgd.algorithms")
 # Nearly every command reads these files, and the results are cached.
 with mock.patch.dict("os.environ", DISTSGD_LAUNCHER="local"), mock.patch.object(sys, "path", [*sys.path]):
     for line in ("algorithm=sgp nodes=2 device=cpu model.hidden=[16] optimizer.lr=0.1", "launcher=simulated"):
-        sys.modules["distsgd.runner.configuration.compose"].compose(line.split())
+        sys.modules["distsgd.runner.request.compose"].compose(
+            sys.modules["distsgd.runner.request.request"].Request.of(line.split())
+        )
 importlib.import_module("distsgd.runner.identity").ledger()
 importlib.import_module("distsgd.runner.data.digits")._table()
 

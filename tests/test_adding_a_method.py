@@ -34,14 +34,14 @@ IN_THE_COPY = """
 from pathlib import Path
 
 import method_table, update_ledger
-from distsgd.runner.configuration.compose import compose
+from distsgd.runner.request.compose import compose
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.identity import content, method_name
 from distsgd.runner.runs.folder import run_folder
 
 
 def configure():
-    return resolve(compose(["algorithm=added", "launcher=simulated"])[0][0])
+    return resolve(compose(Request.of(["algorithm=added", "launcher=simulated"]))[0][0])
 
 
 config = configure()

@@ -53,6 +53,8 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "emulation": "machine cluster",
     "report": "runs",
     "configuration": "machine data runs cluster emulation",
+    "request": "machine data runs report configuration",
+    "plan": "machine data runs report configuration request",
     "stacked_model": "",
     "runtimes": "data",
     "runtimes.elastic": "",
@@ -62,14 +64,14 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "training": "machine data runs cluster emulation configuration stacked_model runtimes runtimes.real "
     "runtimes.virtual",
     "stacks": "data runs cluster configuration stacked_model runtimes runtimes.virtual runtimes.stacked training",
-    "launchers": "machine runs emulation configuration runtimes.real training stacks",
-    "studies": "data runs configuration report",
-    "tuning": "runs configuration",
-    "claims": "runs configuration report studies",
-    "planning": "data runs cluster configuration report training",
-    "racing": "data cluster configuration report training planning",
-    "commands": "machine data runs cluster emulation configuration launchers report studies claims planning racing "
-    "tuning",
+    "launchers": "request plan machine runs emulation configuration runtimes.real training stacks",
+    "studies": "request plan runs configuration report",
+    "tuning": "request plan runs configuration",
+    "claims": "request runs report studies",
+    "planning": "request data runs cluster configuration report training",
+    "racing": "request plan data cluster configuration report training planning",
+    "commands": "request plan machine data runs cluster emulation configuration launchers report studies claims "
+    "planning racing tuning",
 }
 COMMANDS = {"main", "experiments"}
 """These top-level modules may import every package."""
@@ -228,7 +230,19 @@ def test_no_module_needs_itself():
 
 
 def test_whoever_reports_or_launches_loads_no_torch():
-    rooms = ("", "machine", "runs", "configuration", "launchers", "report", "studies", "claims", "commands")
+    rooms = (
+        "",
+        "machine",
+        "runs",
+        "configuration",
+        "request",
+        "plan",
+        "launchers",
+        "report",
+        "studies",
+        "claims",
+        "commands",
+    )
     files = [path for room in rooms for path in sorted((ROOT / "runner" / room).glob("[a-z]*.py"))]
     names = [".".join(path.relative_to(ROOT / "runner").with_suffix("").parts) for path in files]
     code = (

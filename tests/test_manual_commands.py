@@ -13,16 +13,18 @@ import command_reference
 import pytest
 import torch
 import typer
+from harness import composed_parts
 from test_manual import PAGES, ROOT, blocks
 from typer.testing import CliRunner
 
 from distsgd.cli.main import parser
 from distsgd.participant.building import FLAGS
-from distsgd.runner import experiments, main
+from distsgd.runner import experiments
 from distsgd.runner.configuration.resolve import resolve
+from distsgd.runner.request import catalogue
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.stacks.engines import simulate
-from distsgd.runner.studies import catalogue
 from distsgd.split_batch.settings import Settings
 
 CODE = "".join(code for page in PAGES for code in blocks(r"\w*", page.read_text())).replace("\\\n", " ")
@@ -46,7 +48,9 @@ def test_run_experiment_knows_every_key_and_option(line, tmp_path, monkeypatch):
             shutil.copy(ROOT / "conf/cluster/laptop.yaml", tmp_path / f"cluster/{name}.yaml")
         line = line.replace(own[0], f"--config-dir {tmp_path}")
     words = shlex.split(line)
-    assert catalogue.asked(words) or any(main.parse(words).composed)  # test_composing_sweeps.py composes the studies
+    assert catalogue.asked(Request.of(words)) or any(
+        composed_parts(words)
+    )  # test_composing_sweeps.py composes the studies
 
 
 @pytest.mark.slow_after_first
@@ -55,7 +59,7 @@ def test_a_training_runs(line, tmp_path):
     replaced = "launcher=", "steps=", "epochs=", "seed=", "--baseline"
     words = [word for word in shlex.split(line) if not word.startswith(replaced)]
     shorter = ["launcher=simulated", "steps=9", "device=cpu", *["gpus_per_node=1"] * ("gpus_per_node" not in line)]
-    [configs] = main.parse([*words, *shorter]).composed
+    [configs] = composed_parts([*words, *shorter])
     for number, (config, _) in enumerate(configs):
         (folder := tmp_path / str(number)).mkdir()
         simulate(resolve(config), folder, torch.device("cpu"))

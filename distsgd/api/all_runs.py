@@ -10,12 +10,12 @@ from typing import Any
 
 import pandas as pd
 
-from distsgd.api.words import plain
 from distsgd.errors import as_typed, require
 from distsgd.runner.commands.options import settled
-from distsgd.runner.configuration.typed import TOP, built_in_options
 from distsgd.runner.report.tables import LISTED
 from distsgd.runner.report.unfinished import reason_of
+from distsgd.runner.request.from_python import plain
+from distsgd.runner.request.typed import TOP, built_in_options
 from distsgd.runner.runs.differences import differing
 from distsgd.runner.runs.finding import TRIAL_KEYS, configured_values, find_runs, is_equal, is_trial
 from distsgd.runner.runs.order import natural_order

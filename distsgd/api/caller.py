@@ -1,4 +1,4 @@
-"""Start the launcher's process, send it a request, show its output and return its answer."""
+"""Start the launcher's process, send it a call, show its output and return its answer."""
 
 import contextlib
 import os
@@ -8,6 +8,7 @@ import subprocess
 import sys
 import tempfile
 from collections import deque
+from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -21,25 +22,27 @@ LAST_LINES = 30
 STOPPING_S = 60  # torch gives the ranks 30 s before it kills them
 
 
-class Request(NamedTuple):
-    words: list[str]
-    flags: list[str]
-    caller: int  # the process id
+class Call(NamedTuple):
+    words: list[str]  # see `words_of`
+    folders: Sequence[Path] = ()
+    is_sweep: bool = False
+    baseline: bool = False
 
 
 class Answer(NamedTuple):
-    folder: Path
+    folders: list[Path]
     status: int  # the exit status of run-experiment
-    trains_here: bool  # false for a SLURM job or a dry run
-    changed: bool  # false if state.json is still that of an earlier attempt
+    trains_here: bool = False  # false for a SLURM job or a dry run
+    changed: bool = False  # false if state.json is still that of an earlier attempt
 
 
-def ask(words: list[str], flags: list[str], quiet: bool) -> tuple[Answer, str]:
+def ask(call: Call, quiet: bool) -> tuple[Answer, str]:
     """Return the launcher's answer and the end of its output, once all its processes have ended."""
     remedy = 'move your class to a file of its own, or put this call under `if __name__ == "__main__":`'
-    require(INSIDE not in os.environ, "distsgd.run", ..., "was called by code that a run imports", remedy)
+    name = "distsgd.sweep" if call.is_sweep else "distsgd.run"
+    require(INSIDE not in os.environ, name, ..., "was called by code that a run imports", remedy)
     with tempfile.TemporaryFile(buffering=0) as file:
-        length = file.write(pickle.dumps(Request(words, flags, os.getpid())))
+        length = file.write(pickle.dumps((call, os.getpid())))
         file.seek(0)
         with _start(file.fileno()) as process:
             output = _follow(process, quiet)

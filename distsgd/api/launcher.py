@@ -1,4 +1,4 @@
-"""The process in which `distsgd.run` takes the steps of run-experiment.
+"""The process in which `distsgd.run` or `distsgd.sweep` takes the steps of run-experiment.
 
 These steps set signal handlers, environment variables, seeds and Hydra's global state. Here they cannot disturb the
 caller, and multiprocessing has no script of the caller to import again.
@@ -11,73 +11,78 @@ import shutil
 import signal
 import sys
 import time
-from collections import Counter
+from dataclasses import replace
 from multiprocessing import util
 
-from distsgd.api.caller import Answer, Request
+from distsgd.api.caller import Answer, Call
 from distsgd.errors import ConfigError, as_typed, require
-from distsgd.runner import main as command_line
-from distsgd.runner.configuration.own_code import with_targets
+from distsgd.runner.commands.running import launch, prepare, report
 from distsgd.runner.configuration.tuning import is_open
-from distsgd.runner.configuration.typed import key_of, settings
 from distsgd.runner.machine import locks, sockets, variables
-from distsgd.runner.runs.folder import RunFolder, run_folder
+from distsgd.runner.plan.plan import Plan, compose_parts
+from distsgd.runner.request import catalogue
+from distsgd.runner.request.from_python import request_of
+from distsgd.runner.request.request import Request
+from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import folder_on
-from distsgd.runner.schema import Cell
-from distsgd.runner.studies import catalogue
 
 PR_SET_PDEATHSIG = 1
 POLL_S = 0.2
 
 
 def main(descriptor: int) -> None:
-    """Read a `Request` from an open file, and append the `Answer` or a `ConfigError`."""
+    """Read a `Call` from an open file, and append the `Answer` or a `ConfigError`."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGINT)  # the caller's death acts like Ctrl-C
     with open(descriptor, "r+b") as file:
-        request: Request = pickle.load(file)
-        if os.getppid() != request.caller:  # it has died already
+        call, caller = pickle.load(file)
+        if os.getppid() != caller:  # it has died already
             return
         try:
-            pickle.dump(_run(request), file)
+            pickle.dump(_answer(call), file)
         except ConfigError as error:
             pickle.dump(_portable(error), file)
         except KeyboardInterrupt:
             sys.exit(130)
 
 
-def _run(request: Request) -> Answer:
-    sys.argv = ["run-experiment", *request.words, *request.flags]  # for environment.json
+def _answer(call: Call) -> Answer:
     variables.settle()
-    [(config, overrides)] = _plan(parse(request))
-    run = RunFolder(run_folder(config).absolute())
+    request = replace(request_of(call.words, call.folders), is_sweep=call.is_sweep, baseline=call.baseline)
+    sys.argv = ["run-experiment", *request.words, *(["--baseline"] if call.baseline else [])]  # for environment.json
+    if not call.is_sweep:
+        return _run(request)
+    plan = _plan(request)
+    records = launch(plan)
+    report(plan, records)
+    return Answer([run.folder.absolute() for run in records.runs], records.status)
+
+
+def _run(request: Request) -> Answer:
+    _refuse_many_runs(request)
+    plan = _plan(request)
+    [planned] = plan.runs
+    config, run = planned.config, RunFolder(planned.folder.absolute())
     before = run.state()
-    status = command_line.run([(config, overrides)])
+    status = launch(plan).status
     if config.launcher.node_rank and not run.path.exists():  # the machines share no disk
         run = RunFolder(folder_on(config.launcher.node_rank, run.path))
     trains_here = not (config.dry_run or config.launcher.on_slurm or config.launcher.node_rank)
     while trains_here and not status and _is_being_prepared(run):
         time.sleep(POLL_S)
-    return Answer(run.path, status, trains_here, changed=run.state() != before)
+    return Answer([run.path], status, trains_here, changed=run.state() != before)
 
 
-def parse(request: Request) -> command_line.Command:
-    """Compose the one run that a request asks for."""
-    # `settings` joins words that a shell has split. These are complete, so it gets one at a time.
-    words = [*with_targets([settings([word, *request.flags])[0] for word in request.words]), *request.flags]
-    for study, _ in catalogue.asked(words):
-        remedy = f"type `run-experiment experiment={study.name}`, then read the results with distsgd.runs()"
+def _refuse_many_runs(request: Request) -> None:
+    for study, _ in catalogue.asked(request):
+        remedy = f"use distsgd.sweep, or type `run-experiment experiment={study.name}`"
         raise ConfigError("experiment", study.name, "is a study of many runs, and one call is one run", remedy)
-    command = command_line.parse_settings(words)
-    for config, _ in command.composed[0]:
-        remedy = "type the command `run-experiment`, then read the results with distsgd.runs()"
-        require(not is_open(config), str(config.tuning.key), "tune", "makes many runs, and one call is one run", remedy)
-    for key, count in Counter(map(key_of, command.words)).items():
-        require(count == 1, key, ..., "is set more than once", "keep one of the values")
-    return command
+    for config, _ in compose_parts(request, [])[0]:
+        problem = "makes many runs, and one call is one run"
+        require(not is_open(config), str(config.tuning.key), "tune", problem, "use distsgd.sweep")
 
 
-def _plan(command: command_line.Command) -> list[Cell]:
+def _plan(request: Request) -> Plan:
     """Importing torch can swallow a KeyboardInterrupt, so Ctrl-C cleans up and exits directly during planning."""
 
     def stop(*_: object) -> None:
@@ -87,7 +92,7 @@ def _plan(command: command_line.Command) -> list[Cell]:
     sockets.make_room()
     signal.signal(signal.SIGINT, stop)
     try:
-        return command_line.plan(command)
+        return prepare(request)
     finally:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 

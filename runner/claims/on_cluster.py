@@ -7,14 +7,15 @@ from typing import Any
 
 from distsgd.runner.claims.answers import Answer
 from distsgd.runner.claims.evidence import SEEDS, Evidence, Measure, Values
-from distsgd.runner.configuration.compose import compose_built_in
-from distsgd.runner.configuration.typed import key_of
+from distsgd.runner.request import catalogue
+from distsgd.runner.request.compose import compose_built_in
+from distsgd.runner.request.flags import select
+from distsgd.runner.request.parsing import all_lines, parse
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.order import shorten
 from distsgd.runner.runs.run import Run
-from distsgd.runner.studies import catalogue
 from distsgd.runner.studies.deviations import machines_of
-from distsgd.runner.studies.flags import split_flags
 from distsgd.runner.studies.setups import ClusterRuns, Setup
 
 LABEL = "your cluster"
@@ -52,16 +53,15 @@ class Candidate:
 
     study: catalogue.Study
     scale: str
-    line: list[str]
+    line: Request
     sizes: set[int]  # the numbers of nodes in that line
     setup: Setup
 
     @property
     def command(self) -> list[str]:
-        words, flags = split_flags(self.line)
-        added = [word for word in self.setup.words if key_of(word) not in map(key_of, words)]
-        conditions = [each for each in flags.where if key_of(each) not in map(key_of, added)]
-        return ["run-experiment", *words, *added, *(word for each in conditions for word in ("--where", each))]
+        added = self.setup.added.without(*self.line.keys)
+        conditions = [word for each in self.line.where if each.key not in added.keys for word in ("--where", str(each))]
+        return ["run-experiment", *(self.line + added).words, *conditions]
 
     @property
     def is_rehearsal(self) -> bool:
@@ -89,21 +89,18 @@ def candidates(needed: RealRuns, read: Callable[[str, str], ClusterRuns]) -> lis
 
     `read` takes a paper and a scale.
     """
-    found = [each for line in needed.lines for each in _of_line(shlex.split(line), read)]
+    found = [each for line in needed.lines for each in _of_line(parse(shlex.split(line)), read)]
     return sorted(found, key=lambda each: (*each.setup.rank[:-1], bool(each.setup.runs) and each.scale == "timing"))
 
 
-def _of_line(line: list[str], read: Callable[[str, str], ClusterRuns]) -> Iterator[Candidate]:
-    words, flags = split_flags(line)
-    studies = catalogue.asked(words)
-    cells = flags.select(
-        compose_built_in([each for study, scale in studies for each in catalogue.expand(study, scale, words)])
-    )
+def _of_line(line: Request, read: Callable[[str, str], ClusterRuns]) -> Iterator[Candidate]:
+    studies = catalogue.asked(line)
+    cells = select(compose_built_in(all_lines(line)), line.where)
     first, scale = studies[0]
-    lines = [shlex.join(each) for study, _ in studies for each in study.whole_lines("paper")]
+    lines = [str(each) for study, _ in studies for each in study.whole_lines("paper")]
     study = replace(first, lines={"paper": lines}, common={})  # all of them as one
     for setup in read(study.paper, scale).setups(cells):
-        if not (setup.words or setup.runs):
-            usual = read(study.paper, "paper").usual_words() or read(study.paper, "timing").usual_words()
-            setup.words = usual or ["dataset.root=/path/to/data"]
+        if not (setup.added.words or setup.runs):
+            usual = (read(study.paper, each).usual_settings() for each in ("paper", "timing"))
+            setup.added = next((each for each in usual if each.words), Request.of(["dataset.root=/path/to/data"]))
         yield Candidate(study, scale, line, {config.nodes for config, _ in cells}, setup)

@@ -14,9 +14,9 @@ from distsgd.runner.claims.evidence import Evidence, Values
 from distsgd.runner.errors import MissingRunsError
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.report.published import SHOWN, rows
-from distsgd.runner.studies import catalogue
+from distsgd.runner.request import catalogue
+from distsgd.runner.request.file_format import ON_A_CLUSTER
 from distsgd.runner.studies.deviations import IMAGENET
-from distsgd.runner.studies.file_format import ON_A_CLUSTER
 from distsgd.runner.studies.setups import ClusterRuns
 from distsgd.runner.studies.study_runs import deviation_notes, runs_of
 

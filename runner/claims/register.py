@@ -18,13 +18,14 @@ from distsgd.runner.claims.outcomes import Outcome, fewest_seeds, outcome_of
 from distsgd.runner.claims.systems import LABELS, PAPER
 from distsgd.runner.errors import MissingRunsError
 from distsgd.runner.report.published import SHOWN, rows
+from distsgd.runner.request import catalogue
+from distsgd.runner.request.file_format import ON_A_CLUSTER
 from distsgd.runner.runs.archives import COME_ALONG
 from distsgd.runner.runs.metrics import whose_score
 from distsgd.runner.runs.order import shorten
 from distsgd.runner.runs.run import Run
-from distsgd.runner.studies import catalogue, missing
+from distsgd.runner.studies import missing
 from distsgd.runner.studies.deviations import mixed_machines
-from distsgd.runner.studies.file_format import ON_A_CLUSTER
 from distsgd.runner.studies.setups import ClusterRuns
 from distsgd.runner.studies.study_runs import runs_of
 

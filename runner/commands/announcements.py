@@ -1,18 +1,17 @@
 """The lines that run-experiment prints before the first run starts."""
 
-import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 from distsgd.runner.config import batch_of_lr, time_as_for
-from distsgd.runner.configuration.typed import key_of, without_folders
 from distsgd.runner.data.files import notes
 from distsgd.runner.identity import WITHOUT_TRAINING, chosen
+from distsgd.runner.request import catalogue
+from distsgd.runner.request.catalogue import Study
+from distsgd.runner.request.file_format import ON_A_CLUSTER
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs.metrics import whose_score
 from distsgd.runner.schema import Config
-from distsgd.runner.studies import catalogue
-from distsgd.runner.studies.catalogue import Study
 from distsgd.runner.studies.deviations import deviations_of, paper_setting, paper_sizes
-from distsgd.runner.studies.file_format import ON_A_CLUSTER
 
 IMAGE_OPTIMIZERS = ("adagrad", "inner_adamw", "sgd")  # defaults whose learning rates were tuned on images
 TOYS = {"mlp", "lenet", "strided_cnn", "strided_cnn_bn", "digits"}
@@ -51,16 +50,20 @@ def announcements(cells: list[Config]) -> list[str]:
     return list(dict.fromkeys([*notes, *lines]))
 
 
-def warnings(configs: list[Config], baseline: bool, words: Sequence[str] = ()) -> list[str]:
+def warnings(configs: list[Config], request: Request) -> list[str]:
     """List settings that are valid but probably not what the user wants, each once."""
     from distsgd.runner.configuration import advice
 
     lines = [line for config in configs for line in advice.warnings(config)]
     if configs:
-        lines += _toy_on_many_gpus(max(configs, key=lambda config: config.ranks), words)
-    if baseline and any(config.evaluation.every >= config.epochs for config in configs):
+        lines += _toy_on_many_gpus(max(configs, key=lambda config: config.ranks), request)
+    if request.baseline and any(config.evaluation.every >= config.epochs for config in configs):
         lines.append("--baseline: a speed-up needs evaluations during the run; set evaluation.every_steps")
-    if baseline and all(config.nodes == 1 for config in configs) and (gpus := max(each.ranks for each in configs)) > 1:
+    if (
+        request.baseline
+        and all(config.nodes == 1 for config in configs)
+        and (gpus := max(each.ranks for each in configs)) > 1
+    ):
         lines.append(
             f"--baseline: one machine has all {gpus} processes too, so there is no speed-up to show; "
             f"to compare with one process, type nodes={gpus} gpus_per_node=1"
@@ -68,31 +71,27 @@ def warnings(configs: list[Config], baseline: bool, words: Sequence[str] = ()) -
     return list(dict.fromkeys(lines))
 
 
-def _toy_on_many_gpus(config: Config, words: Sequence[str]) -> Iterator[str]:
+def _toy_on_many_gpus(config: Config, request: Request) -> Iterator[str]:
     model = chosen(config, "model")
     dataset = chosen(config, "dataset")
     if config.launcher.on_slurm and config.device == "cuda" and config.ranks >= MANY_GPUS and {model, dataset} & TOYS:
         yield f"{model} on {dataset} is a toy for {config.ranks} GPUs. For the paper's model and data, type:"
-        typed, folders = without_folders(words)
-        kept = [word for word in typed if key_of(word).startswith(KEPT) or word in ("-m", "--multirun")]
-        groups = {key_of(word) for word in kept}
-        line = [
-            word for word in _in_papers_setting(config) if groups.isdisjoint([key_of(word), word.partition(".")[0]])
-        ]
-        yield f"  run-experiment {shlex.join([*line, *kept, *(f'--config-dir={folder}' for folder in folders)])}"
+        kept = request.keeping(lambda each: each.key.startswith(KEPT))
+        line = _in_papers_setting(config).keeping(lambda each: kept.keys.isdisjoint([each.key, each.group]))
+        yield f"  run-experiment {Request((*line, *kept), request.folders, is_sweep=request.is_sweep)}"
 
 
-def _in_papers_setting(config: Config) -> list[str]:
-    """Return the command line of a method in the first paper that has it, or else in SGP's setting."""
+def _in_papers_setting(config: Config) -> Request:
+    """Return the line of a method in the first paper that has it, or else in SGP's setting."""
     name = str(config.choices["algorithm"])
-    method = f"algorithm={'allreduce_then_diloco' if name == 'diloco' else name}"
-    size = f"nodes={config.nodes}"
+    method = "allreduce_then_diloco" if name == "diloco" else name
     for study, data in MAIN_STUDIES.items():
-        if lines := [line for line in catalogue.load(study).commands("paper") if method in line]:
-            line = max(lines, key=lambda line: size in line)
-            words = [word for word in line[1:] if "," not in word and not word.startswith(("nodes=", "seed="))]
-            return [*words, size, f"dataset.root={data}"]
-    return ["experiment=sgp/paper", method, size, "dataset.root=/path/to/imagenet"]
+        if lines := [line for line in catalogue.load(study).commands("paper") if line.get("algorithm") == method]:
+            line = max(lines, key=lambda line: line.get("nodes") == str(config.nodes))
+            single = line.without("seed").keeping(lambda each: len(each.values) == 1)
+            return single.with_values({"nodes": config.nodes, "dataset.root": data})
+    values = {"algorithm": method, "nodes": config.nodes, "dataset.root": "/path/to/imagenet"}
+    return Request().with_values({"experiment": "sgp/paper", **values})
 
 
 def _derived(config: Config) -> Iterator[str]:

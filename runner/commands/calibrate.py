@@ -15,9 +15,10 @@ import typer
 
 from distsgd.runner.cluster.links import Link
 from distsgd.runner.commands.options import user_errors
-from distsgd.runner.configuration.short_names import in_full
-from distsgd.runner.configuration.typed import refuse_sweeps, settings, without_folders
 from distsgd.runner.errors import ConfigError
+from distsgd.runner.request.parsing import parse_settings
+from distsgd.runner.request.request import Request, Setting
+from distsgd.runner.request.typed import refuse_sweeps
 from distsgd.runner.runs.files import read_rows, write_output
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import apart
@@ -47,17 +48,17 @@ def calibrate(
     with user_errors():
         from distsgd.runner.cluster.calibration import cluster_file, fit_compute
 
-        words, folders = without_folders(in_full(settings(typed or ()), lambda line: [line]))
-        words = [word for word in words if _group(word) not in IGNORED]
-        refuse_sweeps(words, "calibrate")
-        machines = [word for word in words if _group(word) in HARDWARE]
+        request = parse_settings(typed or ()).keeping(lambda each: each.group not in IGNORED)
+        refuse_sweeps(request, "calibrate")
+        words = Request(request.settings, flags=request.flags, is_sweep=request.is_sweep).words
+        machines = [str(each) for each in request if each.group in HARDWARE]
         common = [f"steps={steps}", "record_every=1", "evaluation.own=end"]
-        common += [f"--config-dir={folder}" for folder in folders]
+        common += [f"--config-dir={folder}" for folder in request.folders]
         planned = _planned([*words, *common])
         nodes = planned.nodes
         if planned.launcher.rendezvous:
             common.append("rerun=true")  # the meeting place may hold an earlier measurement
-            machines = [word for word in machines if _group(word) != "failures"]
+            machines = [word for word in machines if Setting.of(word).group != "failures"]
         results = directory / "measured" / f"{name}-{datetime.now():%Y-%m-%dT%H-%M-%S}"
         probing = [*machines, *PROBE, *common]
         if planned.launcher.node_rank:
@@ -118,16 +119,12 @@ def _operation_s(run: RunFolder) -> float:
     return float(median(waits.mean(axis=0) if _sends_at_once(run) else waits.min(axis=0)))
 
 
-def _group(word: str) -> str:
-    return word.lstrip("+-~").partition("=")[0].partition(".")[0]
-
-
 def _planned(typed: list[str]) -> Config:
     """Resolve a configuration. Refuse one whose links cannot be measured."""
-    from distsgd.runner.configuration.compose import compose
     from distsgd.runner.configuration.resolve import resolve
+    from distsgd.runner.request.compose import compose
 
-    [(composed, _), *_] = compose([*typed, "dry_run=true"])
+    [(composed, _), *_] = compose(Request.of([*typed, "dry_run=true"]))
     config = resolve(composed)
     if config.nodes < 2 or config.gpus_per_worker != config.gpus_per_node:
         problem = "links are measured between two or more nodes that each act as one worker"

@@ -17,9 +17,9 @@ from distsgd.runner.commands.options import Format, ResultsDir, is_folder, optio
 from distsgd.runner.commands.report import TITLES
 from distsgd.runner.errors import require
 from distsgd.runner.report.formats import FORMATS, Cell, Column, Table
+from distsgd.runner.request.file_format import ON_A_CLUSTER, SCALES
 from distsgd.runner.runs.archives import kept_beside
 from distsgd.runner.runs.order import unknown_name
-from distsgd.runner.studies.file_format import ON_A_CLUSTER, SCALES
 
 if TYPE_CHECKING:
     from distsgd.runner.claims.outcomes import Outcome, Statement

@@ -22,6 +22,7 @@ from distsgd.runner.errors import ConfigError, QueueError, require
 from distsgd.runner.launchers.queue import output_of
 from distsgd.runner.machine import locks, variables
 from distsgd.runner.machine.slurm import why_no_slurm
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs.folder import check_writable
 
 PYTHON = ((3, 11), (3, 14))  # the first supported version, and the first unsupported one
@@ -185,11 +186,11 @@ def _address() -> str | None:
 
 def site() -> Iterator[Finding]:
     """Check the site's own configuration, if the environment names one."""
-    from distsgd.runner.configuration.compose import compose
+    from distsgd.runner.request.compose import compose
 
     if names := [name for name in ("DISTSGD_CONFIG_DIR", "DISTSGD_LAUNCHER") if os.environ.get(name)]:
         try:
-            compose(["dry_run=true"])
+            compose(Request.of(["dry_run=true"]))
             yield Finding("ok", ", ".join(f"{name}={os.environ[name]}" for name in names))
         except ConfigError as error:
             yield Finding("failed", str(error))

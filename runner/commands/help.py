@@ -5,8 +5,8 @@ import textwrap
 
 from distsgd.core.conf.yaml_files import IN_A_FOLDER
 from distsgd.runner.config import conf_dir
-from distsgd.runner.configuration.typed import own_folders
-from distsgd.runner.studies import catalogue
+from distsgd.runner.request import catalogue
+from distsgd.runner.request.request import Request
 
 OPENING = """\
 run-experiment trains one model on many workers with the method that you choose, and records the results.
@@ -62,7 +62,7 @@ def asked(arguments: list[str]) -> bool:
 
 def text(arguments: list[str]) -> str:
     """Return the help, including the options in the user's folders."""
-    folders = [conf_dir(), *own_folders(arguments)]
+    folders = [conf_dir(), *Request.of(arguments).option_folders()]
     groups = {path.name for folder in folders if folder.is_dir() for path in folder.iterdir() if path.is_dir()}
     order = [group for group in FIRST if group in groups] + sorted(groups - set(FIRST))
     width = min(shutil.get_terminal_size().columns, 120)
@@ -73,7 +73,10 @@ def text(arguments: list[str]) -> str:
         heading = f"  {group}".ljust(indent)
         lines += textwrap.wrap(heading + ", ".join(options), width, subsequent_indent=" " * indent)
     known = textwrap.wrap(
-        ", ".join(catalogue.names(own_folders(arguments))), width, initial_indent="  ", subsequent_indent="  "
+        ", ".join(catalogue.names(Request.of(arguments).option_folders())),
+        width,
+        initial_indent="  ",
+        subsequent_indent="  ",
     )
     about = "Papers (experiment=study, with scale=virtual, laptop, timing or paper): the runs behind a table or figure"
     flags = "  --where nodes=4,8 selects some of a study's runs; --size 3.3x2.4 gives its figures' size in inches"

@@ -16,12 +16,12 @@ from distsgd.core.conf.build import nearest
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.report.formats import FORMATS, Table, markdown_prose, terminal
 from distsgd.runner.report.unfinished import with_stand_ins
+from distsgd.runner.request import catalogue
 from distsgd.runner.runs.files import write_output
 from distsgd.runner.runs.finding import filter_runs, find_runs, in_place_of, read_run, without_trials
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import shorten
 from distsgd.runner.runs.run import Run
-from distsgd.runner.studies import catalogue
 
 if TYPE_CHECKING:
     from distsgd.runner.launchers.queue import Job

@@ -4,6 +4,7 @@ import csv
 import math
 import re
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -14,10 +15,11 @@ from distsgd.core.elastic.timing import DETECTION_S
 from distsgd.runner import quantities
 from distsgd.runner.commands.options import Format, prose, say, text_of, user_errors
 from distsgd.runner.config import select
-from distsgd.runner.configuration.typed import key_of, refuse_sweeps, settings, without_folders
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.planning import calibrated
 from distsgd.runner.planning.surviving import DISK, Hazard
+from distsgd.runner.request.request import Request
+from distsgd.runner.request.typed import key_of, refuse_sweeps, settings
 from distsgd.runner.schema import Composed
 
 if TYPE_CHECKING:
@@ -95,12 +97,12 @@ def cluster_overrides(
     typed: Sequence[str], nodes: int, bandwidth: str | None, methods: str | None, command: str = "plan"
 ) -> list[str]:
     """Check the user's overrides, and add those that describe the cluster."""
-    words, folders = without_folders(calibrated.by_name(typed))
-    flags = [f"--config-dir={folder}" for folder in folders]
+    given = Request.of(named := calibrated.by_name(typed))
+    flags = Request(folders=given.folders).words
+    _refuse_flags(replace(given, folders=()).words, command)
+    words = replace(Request.of(settings(named)), folders=()).words  # from here on, each setting has one spelling
     _refuse_flags(words, command)
-    words, _ = without_folders(settings([*words, *flags]))  # from here on, each setting has one spelling
-    _refuse_flags(words, command)
-    refuse_sweeps(words, command)
+    refuse_sweeps(Request.of(words), command)
     keys = {word.partition("=")[0] for word in words}
     has_method = methods is not None or "algorithm._target_" in keys
     for word in words:
@@ -133,11 +135,11 @@ def _refuse_flags(words: Sequence[str], command: str) -> None:
 
 
 def _cluster_and_cost(words: Sequence[str]) -> Composed:
-    from distsgd.runner.configuration.compose import compose
+    from distsgd.runner.request.compose import compose
 
     groups = ("nodes", "cluster", "cost", "experiment", "scale", "--config-dir")
     [(config, _)] = compose(
-        ["launcher=simulated", *(word for word in words if re.split("[.@]", key_of(word))[0] in groups)]
+        Request.of(["launcher=simulated", *(word for word in words if re.split("[.@]", key_of(word))[0] in groups)])
     )
     return config
 
@@ -195,13 +197,13 @@ def _compress_on(words: list[str], device: str) -> list[str]:
 
 def _layer_overrides(words: list[str]) -> list[str]:
     """Give a typed compression the shapes of the layers, if it needs them."""
-    from distsgd.runner.configuration.compose import compose
     from distsgd.runner.identity import BY_SHAPE
     from distsgd.runner.planning.measuring import as_network, has_model, planned_shapes
+    from distsgd.runner.request.compose import compose
 
     if not any(key_of(word) == "compression" for word in words):
         return []
-    [(config, _)] = compose([word for word in words if not key_of(word).startswith("algorithm.")])
+    [(config, _)] = compose(Request.of([word for word in words if not key_of(word).startswith("algorithm.")]))
     if (config.compression or {}).get("_target_") not in BY_SHAPE or config.cost.get("network"):
         return []
     say(None if has_model(words) else ASSUMED_LAYERS)

@@ -13,12 +13,13 @@ from distsgd.runner.commands.tuning import tune
 from distsgd.runner.configuration.tuning import is_open
 from distsgd.runner.errors import ConfigError, InterruptedRunError
 from distsgd.runner.launchers.launch import run_all
+from distsgd.runner.plan.lines import plan_lines
 from distsgd.runner.racing.ladder import Point
 from distsgd.runner.racing.lines import Line, Result, resolved
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.run import damage, own_scores
 from distsgd.runner.schema import Config
-from distsgd.runner.tuning.lines import Lines
 from distsgd.runner.tuning.search import Search
 
 LONGEST_ALARM_S = 1e8  # the system's timer refuses much longer times
@@ -28,15 +29,15 @@ AGAIN_S = 5.0  # the alarm repeats, in case it was taken for a candidate's error
 def sweep(lines: Sequence[Line]) -> list[Result]:
     """Tune the rates that are `tune`, and make one run for each line. Finished runs are found, and not repeated."""
     with contextlib.redirect_stdout(io.StringIO()):
-        cells, composer = resolved(lines), Lines(lines[0].typed)
+        cells, request = resolved(lines), Request.of(lines[0].typed)
         searches = {number: Search([cell]) for number, cell in enumerate(cells) if is_open(cell[0])}
         if searches:
-            _check(tune([*searches.values()], composer))
+            _check(tune([*searches.values()], request))
         if any(search.rates for search in searches.values()):
             raise _stopped("a tuning run has failed; `experiments status` names it")
-        tuned = {number: (each.cells[0], each.final(each.words)) for number, each in searches.items() if each.best}
+        tuned = {number: (each.cells[0], each.final(each.settings)) for number, each in searches.items() if each.best}
         finals = {number: cell for number, cell in enumerate(cells) if number not in searches}
-        finals |= zip(tuned, composer.runs([*tuned.values()]), strict=True)
+        finals |= zip(tuned, plan_lines(request, [*tuned.values()]), strict=True)
         _check(run_all([*{run_folder(cell[0]): cell for cell in finals.values()}.values()], Console()))
     lost = {number: Result(None, None, each.verdict()) for number, each in searches.items() if not each.best}
     return [lost.get(number) or _result(finals[number][0]) for number in range(len(lines))]

@@ -15,10 +15,11 @@ from typer import Argument, Option
 
 from distsgd.runner.commands import plan
 from distsgd.runner.commands.options import Format, names_in, prose, say, text_of, user_errors
-from distsgd.runner.configuration.short_names import in_full
-from distsgd.runner.configuration.typed import key_of, refusal, refuse_sweeps, settings
 from distsgd.runner.errors import InterruptedRunError, require
 from distsgd.runner.planning import calibrated
+from distsgd.runner.request.request import Request
+from distsgd.runner.request.short_names import in_full
+from distsgd.runner.request.typed import key_of, refusal, refuse_sweeps, settings
 
 if TYPE_CHECKING:
     from distsgd.runner.racing.answer import Answer, Guess
@@ -72,8 +73,8 @@ def recommend(
         hazard = plan.hazard_of(failures_per_hour, restart_seconds, checkpoint_seconds, typed or ())
         words = calibrated.with_gpus(_checked(typed or ()))
         words = plan.cluster_overrides(words, nodes, bandwidth, None, "recommend")
-        words, raced = _checked(in_full(words, lambda line: [line])), _checked(settings(race or ()))
-        refuse_sweeps(raced, "recommend")
+        words, raced = _checked(in_full(Request.of(words)).words), _checked(settings(race or ()))
+        refuse_sweeps(Request.of(raced), "recommend")
         keys = {key_of(word).partition(".")[0] for word in words}
         require("dataset" in keys, "dataset", ..., "is missing", "add your data: dataset=text dataset.root=mine.txt")
         for key in keys & {"steps", "epochs", "tokens"}:

@@ -1,6 +1,5 @@
 """`experiments report`: a paper's claims, tables and figures as one page."""
 
-import shlex
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
@@ -15,15 +14,16 @@ from distsgd.runner.errors import require
 from distsgd.runner.machine.memory import seldom_collecting
 from distsgd.runner.report.formats import SUFFIXES, Table
 from distsgd.runner.report.sizes import parse_size
+from distsgd.runner.request import catalogue
+from distsgd.runner.request.file_format import ON_A_CLUSTER, SCALES
 from distsgd.runner.runs.archives import kept_beside
 from distsgd.runner.runs.files import read_json
 from distsgd.runner.runs.finding import finished, of_preset
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import unknown_name
 from distsgd.runner.runs.run import Run
-from distsgd.runner.studies import catalogue, missing
+from distsgd.runner.studies import missing
 from distsgd.runner.studies.figure_files import save_figure, save_table
-from distsgd.runner.studies.file_format import ON_A_CLUSTER, SCALES
 
 if TYPE_CHECKING:
     from distsgd.runner.report.page import Section
@@ -150,7 +150,7 @@ def _on_cluster(study: catalogue.Study, real: Sequence["ClusterRuns"], export: E
         yield replace(
             section,
             title=section.title + (f" (setup {number})" if suffix else ""),
-            command=f"{section.command} {shlex.join(setup.words)}".strip(),
+            command=f"{section.command} {setup.added}".strip(),
             unfinished=missing.sentence(study.name, setup.missing, len(setup.runs)),
         )
 

@@ -15,15 +15,16 @@ from distsgd.runner.configuration import data_fingerprint, measured_with, proven
 from distsgd.runner.errors import ConfigError, RunFailedError
 from distsgd.runner.launchers import jobs, local
 from distsgd.runner.launchers.launch import run_all
+from distsgd.runner.plan.planned_run import PlannedRun
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs.files import read_json
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.run import Run
-from distsgd.runner.schema import Cell
 
 
 def resubmit(runs: Sequence[Run], results_dir: Path) -> int:
     """Resume each run from the working folder in which it was started; return the exit status."""
-    by_folder: dict[Path, list[Cell]] = defaultdict(list)
+    by_folder: dict[Path, list[PlannedRun]] = defaultdict(list)
     for run in runs:
         files, results = RunFolder(run.folder), results_dir
         if (results_dir / "runs").resolve() not in run.folder.resolve().parents:  # the user gave a path elsewhere
@@ -35,7 +36,9 @@ def resubmit(runs: Sequence[Run], results_dir: Path) -> int:
         if run_folder(config).resolve() != run.folder.resolve():
             say(f"{run.folder}: skipped, because a run with its configuration belongs in {run_folder(config)}")
             continue
-        by_folder[working].append((config, files.overrides() if files.overrides_file.exists() else []))
+        by_folder[working].append(
+            PlannedRun(config, Request.of(files.overrides() if files.overrides_file.exists() else []))
+        )
     if here := [config for cells in by_folder.values() for config, _ in cells if not config.launcher.on_slurm]:
         local.warm_up(here)  # before the user's code is imported
     exit_status = 0 if by_folder else 1
@@ -48,7 +51,7 @@ def resubmit(runs: Sequence[Run], results_dir: Path) -> int:
     return exit_status
 
 
-def _unchanged(cells: Sequence[Cell]) -> Iterator[Cell]:
+def _unchanged(cells: Sequence[PlannedRun]) -> Iterator[PlannedRun]:
     """Yield the runs whose code and data are unchanged. Report the others, and leave their folders untouched."""
     prepare = lru_cache(maxsize=1)(lambda node: data.prepare(json.loads(node)))
     for config, overrides in cells:
@@ -61,7 +64,7 @@ def _unchanged(cells: Sequence[Cell]) -> Iterator[Cell]:
         except (ConfigError, RunFailedError) as error:
             say(f"{run_folder(config)}: not resubmitted: {error}")
         else:
-            yield config, overrides
+            yield PlannedRun(config, overrides)
 
 
 def _working_folder(run: RunFolder, configured: str, results: Path) -> Path:

@@ -6,9 +6,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from distsgd.runner.commands import options
-from distsgd.runner.configuration.compose import compose
-from distsgd.runner.configuration.short_names import in_full
-from distsgd.runner.configuration.typed import in_brief, key_of, settings
 from distsgd.runner.data.files import notes
 from distsgd.runner.errors import require
 from distsgd.runner.identity import chosen
@@ -16,6 +13,8 @@ from distsgd.runner.report.figures import save
 from distsgd.runner.report.formats import csv_lines
 from distsgd.runner.report.looks import MOST_PANELS
 from distsgd.runner.report.splits import draw_splits
+from distsgd.runner.request.compose import compose
+from distsgd.runner.request.parsing import parse_settings
 from distsgd.runner.schema import Config
 
 if TYPE_CHECKING:
@@ -41,10 +40,10 @@ def split(
     require(
         output.suffix in (".png", ".pdf", ".svg", ".csv"), "--output", output, "must end in .png, .pdf, .svg or .csv"
     )
-    words = in_full(settings(words), lambda line: [line])
-    has_launcher = {"launcher", "experiment"} & {*map(key_of, words)}
-    simulated = [] if has_launcher else ["launcher=simulated", "gpus_per_node=1"]
-    cells = compose(["-m", *simulated, *words, "dry_run=true"])
+    request = parse_settings(words)
+    if request.keys.isdisjoint(["launcher", "experiment"]):
+        request = request.with_defaults({"launcher": "simulated", "gpus_per_node": 1})
+    cells = compose(request.with_values({"dry_run": "true"}).as_sweep())
     shared = set.intersection(*({*typed} for _, typed in cells))
     counts: dict[str, NDArray[Any]] = {}
     for composed, typed in cells:
@@ -52,7 +51,7 @@ def split(
         config = resolve(composed)
         table = _counts(config)
         if not any(table.shape == other.shape and (table == other).all() for other in counts.values()):
-            own = [in_brief(word) for word in typed if word not in shared and not word.startswith("topology")]
+            own = [each.in_brief for each in typed if each not in shared and each.group != "topology"]
             counts[" ".join(own) or f"sampling={chosen(config, 'sampling')}"] = table
         require(len(counts) <= MOST_PANELS, "split", ..., f"can draw {MOST_PANELS} splits", "sweep over fewer values")
     options.say(*(line for line in notes if "experiments split" not in line))

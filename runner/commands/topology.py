@@ -12,8 +12,8 @@ from distsgd.core.conf.build import Node
 from distsgd.core.conf.options import options_of, read_option
 from distsgd.core.graphs.naming import file_name, is_file, is_path
 from distsgd.runner.commands.options import option, user_errors
-from distsgd.runner.configuration.typed import own_folders
 from distsgd.runner.errors import require
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs.order import unknown_name
 
 WORKERS = 8  # of a graph that has no size of its own
@@ -41,7 +41,7 @@ def topology(
     """
     require((workers or 0) <= MOST_WORKERS, "--workers", workers, f"must be at most {MOST_WORKERS:,}")
     name = name.removeprefix("topology=")
-    folders = own_folders([] if config_dir is None else [f"--config-dir={config_dir}"])
+    folders = Request.of([] if config_dir is None else [f"--config-dir={config_dir}"]).option_folders()
     node = _changed(_node(name, folders), option or [])
     from distsgd.core.conf.graphs import check_size, make_schedule, topologies_in
     from distsgd.core.graphs.weights import disconnection

@@ -8,19 +8,19 @@ from rich.console import Console
 from distsgd.runner.commands import waiting
 from distsgd.runner.commands.options import settled
 from distsgd.runner.config import MOST_RUNS
-from distsgd.runner.configuration.typed import in_brief
 from distsgd.runner.errors import require
 from distsgd.runner.identity import method_name
 from distsgd.runner.launchers.launch import dry_run, run_all
-from distsgd.runner.launchers.planned_runs import PlannedRun, say, titles
+from distsgd.runner.launchers.planned_runs import LaunchedRun, say, titles
 from distsgd.runner.launchers.spending import spending
+from distsgd.runner.plan.lines import plan_lines
+from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.report.figures import save
 from distsgd.runner.report.searches import MOST_SEARCHES, Tried, draw_searches
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs.finding import read_run
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.run import ACTIVE, Run, damage
-from distsgd.runner.schema import Cell
-from distsgd.runner.tuning.lines import Lines
 from distsgd.runner.tuning.search import Search
 
 LEAVING = "You may stop this command with Ctrl-C. The jobs go on, and the same command continues from them."
@@ -29,7 +29,9 @@ QUEUED = "when its jobs have finished, the same command goes on with the search"
 
 def names_of(searches: Sequence[Search]) -> list[str]:
     """Name each search by its method, its size, and the settings that set it apart."""
-    named = titles([(search.config, [*map(in_brief, search.words)]) for search in searches])
+    named = titles(
+        [PlannedRun(search.config, Request.of(each.in_brief for each in search.settings)) for search in searches]
+    )
     pairs = zip(named, searches, strict=True)
     return [
         name if each.seeds == [each.config.seed] else name.replace(f" seed {each.config.seed}", "")
@@ -37,7 +39,7 @@ def names_of(searches: Sequence[Search]) -> list[str]:
     ]
 
 
-def tune(searches: Sequence[Search], composer: Lines) -> int:
+def tune(searches: Sequence[Search], request: Request) -> int:
     """Run rounds until each search has ended, or cannot go on. Return the exit status."""
     console = Console(highlight=False)
     for search in searches:
@@ -54,12 +56,14 @@ def tune(searches: Sequence[Search], composer: Lines) -> int:
     while going:
         number += 1
         lines = [search.trials() for search in going]
-        cells = composer.runs([(each.cells[0], line) for each, own in zip(going, lines, strict=True) for line in own])
+        cells = plan_lines(
+            request, [(each.cells[0], line) for each, own in zip(going, lines, strict=True) for line in own]
+        )
         settled([*map(_read, cells)])  # a job's failure is in its run's state only after SLURM has been asked
-        missing = [cell for cell in cells if cell[0].rerun or not _has_outcome(run_folder(cell[0]))]
+        missing = [cell for cell in cells if cell.config.rerun or not _has_outcome(cell.folder)]
         if missing:
             say(console, f"tuning, round {number}: {_runs(len(missing))}")
-            if cells[0][0].dry_run:
+            if cells[0].config.dry_run:
                 return dry_run(missing, console)
             if (stopped := run_to_the_end(missing, console, is_brief=True)) >= 128:  # a signal
                 return stopped
@@ -81,7 +85,7 @@ def tune(searches: Sequence[Search], composer: Lines) -> int:
     return status
 
 
-def run_to_the_end(cells: list[Cell], console: Console, is_brief: bool) -> int:
+def run_to_the_end(cells: list[PlannedRun], console: Console, is_brief: bool) -> int:
     """Run or submit the runs. Unless `tuning.wait` is off, wait for those that are still queued or running."""
     status = run_all(cells, console, is_brief and console.is_terminal)
     active = [run for run in map(_read, cells) if run.status in ACTIVE]
@@ -113,8 +117,8 @@ def _runs(count: int) -> str:
     return "1 run" if count == 1 else f"{count} runs"
 
 
-def _read(cell: Cell) -> Run:
-    return read_run(Run(run_folder(cell[0]), "", "unknown"))
+def _read(cell: PlannedRun) -> Run:
+    return read_run(Run(cell.folder, "", "unknown"))
 
 
 def _has_outcome(folder: Path) -> bool:
@@ -148,5 +152,5 @@ def _plan(searches: Sequence[Search]) -> Iterator[str]:
     count = "1 combination" if len(searches) == 1 else f"{len(searches)} combinations"
     yield f"tuning {keys} for {count} by the {criteria}: {first} to {most} tuning runs, and then {len(finals)} final"
     at_most = [*finals, *(search.cells[0] for search in searches for _ in range(search.most_trials))]
-    jobs = [PlannedRun(config, words, "", run_folder(config)) for config, words in at_most if config.launcher.on_slurm]
+    jobs = [LaunchedRun(config, words, "", run_folder(config)) for config, words in at_most if config.launcher.on_slurm]
     yield from spending(jobs, "at the most, the search and the final runs take")

@@ -6,10 +6,11 @@ from collections.abc import Mapping
 
 from distsgd.core.conf import secrets
 from distsgd.errors import ConfigError, require
-from distsgd.runner.configuration.hydra_keys import ENV_SET, VARIABLES
 from distsgd.runner.data.files import note
 from distsgd.runner.schema import Config
 
+ENV_SET = "hydra.job.env_set"
+VARIABLES = "launcher.variables"
 RECORDED = ("NCCL_", "TORCH_NCCL_", "RCCL_", "GLOO_", "TORCH_GLOO_", "UCX_", "FI_", "OFI_NCCL_")
 OF_LAUNCHER = re.compile(r"(LOCAL_)?(RANK|WORLD_SIZE)|MASTER_ADDR")
 READ_EARLY = ("PYTHON", "TORCH_LOGS", "HF_", "DISTSGD_")

@@ -1,7 +1,6 @@
 """Hands each run of a command to its launcher, skips finished runs, records failures and prints the results."""
 
 import contextlib
-import shlex
 import signal
 from collections.abc import Callable, Generator, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
@@ -19,11 +18,12 @@ from distsgd.runner.errors import InterruptedRunError, RunFailedError, StackErro
 from distsgd.runner.launchers import local, slurm
 from distsgd.runner.launchers.failures import NO_SUMMARY
 from distsgd.runner.launchers.machines import Machines, Part, is_uncollected, own_folder
-from distsgd.runner.launchers.planned_runs import PlannedRun, beginning, finished_before, headings, open_folder, say
+from distsgd.runner.launchers.planned_runs import LaunchedRun, beginning, finished_before, headings, open_folder, say
 from distsgd.runner.launchers.progress import View, bars, count, shown
 from distsgd.runner.launchers.stack_jobs import StackJobs
 from distsgd.runner.launchers.virtual import SideBySide
 from distsgd.runner.machine import locks
+from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.runs import checkpoints, permissions, saved_model, tracking
 from distsgd.runner.runs.files import Row, unwritable
 from distsgd.runner.runs.folder import RunFolder, run_folder
@@ -32,13 +32,13 @@ from distsgd.runner.runs.metrics import EVALUATED, duration, late_share, score_k
 from distsgd.runner.runs.run import ACTIVE
 from distsgd.runner.runs.siblings import Siblings
 from distsgd.runner.runs.throughput import speed_so_far, speed_written
-from distsgd.runner.schema import Cell, Config
+from distsgd.runner.schema import Config
 
 Launch = Callable[[Path, Config], None]  # trains the run in a folder to its end; see `local.launch`
-Attempt = Generator[PlannedRun, None, None]  # see `Sweep._run`
+Attempt = Generator[LaunchedRun, None, None]  # see `Sweep._run`
 
 
-def run_all(cells: list[Cell], console: Console, is_brief: bool = False) -> int:
+def run_all(cells: list[PlannedRun], console: Console, is_brief: bool = False) -> int:
     """Submit or run each configuration. A run that fails does not stop the others.
 
     Return the exit status: 0, 1 if a run failed, or 128 plus the number of a signal (Ctrl-C: 130).
@@ -55,26 +55,25 @@ def run_all(cells: list[Cell], console: Console, is_brief: bool = False) -> int:
     return max(refused_jobs, refused_here, submitted, sweep.exit_status)
 
 
-def dry_run(cells: list[Cell], console: Console) -> int:
+def dry_run(cells: list[PlannedRun], console: Console) -> int:
     """Print what would run, and write nothing. Return 1 if SLURM would reject a job, else 0."""
-    for run in PlannedRun.from_cells(cells, numbered=False):
-        overrides = [each for each in run.overrides if not each.startswith("dry_run=")]
+    for run in LaunchedRun.from_cells(cells, numbered=False):
         processes = 1 if run.config.launcher.simulated else run.config.processes
         size = f"launcher {run.config.launcher.kind}, {processes} process{'es' if processes > 1 else ''}"
-        details = freeze(run.config) if len(cells) == 1 else f"run-experiment {shlex.join(overrides)}\n"
+        details = freeze(run.config) if len(cells) == 1 else f"run-experiment {run.settings.without('dry_run')}\n"
         say(console, f"# {run.heading}: {size}, {run.files.status() or 'new'}  {run.folder}\n{details}")
     jobs, _ = _by_launcher(cells)
     return slurm.dry_run(jobs, console)
 
 
-def _writable(cells: list[Cell], console: Console, *also: str) -> tuple[list[Cell], int]:
+def _writable(cells: list[PlannedRun], console: Console, *also: str) -> tuple[list[PlannedRun], int]:
     """Return the runs whose folders this user may write, and an exit status. `also` is below results_dir."""
     permitted, exit_status = [], 0
-    for run in PlannedRun.from_cells(cells, numbered=False):
+    for run in LaunchedRun.from_cells(cells, numbered=False):
         shared = [Path(run.config.results_dir).expanduser() / name for name in also]
         refusal = permissions.refusal([run.folder.parent, run.folder, locks.lock_file(run.folder), *shared])
         if refusal is None:
-            permitted.append((run.config, run.overrides))
+            permitted.append(PlannedRun(run.config, run.settings))
         elif run.done:
             run.report(console, finished_before(run.folder, run.config))
         elif run.files.status() in ACTIVE and not locks.deserted(run.folder):
@@ -85,12 +84,12 @@ def _writable(cells: list[Cell], console: Console, *also: str) -> tuple[list[Cel
     return permitted, exit_status
 
 
-def _by_launcher(cells: list[Cell]) -> tuple[list[Cell], list[Cell]]:
+def _by_launcher(cells: list[PlannedRun]) -> tuple[list[PlannedRun], list[PlannedRun]]:
     """Return the runs that go to SLURM, and those that run on this machine."""
-    jobs: list[Cell] = []
-    here: list[Cell] = []
-    for config, overrides in cells:
-        (jobs if config.launcher.on_slurm else here).append((config, overrides))
+    jobs: list[PlannedRun] = []
+    here: list[PlannedRun] = []
+    for cell in cells:
+        (jobs if cell.config.launcher.on_slurm else here).append(cell)
     return jobs, here
 
 
@@ -115,7 +114,9 @@ def raising_on_signals() -> Iterator[None]:
 class Sweep:
     """Runs the configurations of one command on this machine, and keeps the command's exit status."""
 
-    def __init__(self, cells: Sequence[Cell], console: Console, progress: Progress, is_brief: bool = False) -> None:
+    def __init__(
+        self, cells: Sequence[PlannedRun], console: Console, progress: Progress, is_brief: bool = False
+    ) -> None:
         self.cells, self.console, self.progress = cells, console, progress
         self.is_brief = is_brief
         self._headings = iter(headings(cells))
@@ -127,30 +128,30 @@ class Sweep:
         """Start real runs one at a time, and consecutive simulations in stacks."""
         with self.progress, raising_on_signals():
             try:
-                for simulated, group in groupby(self.cells, lambda cell: cell[0].launcher.simulated):
+                for simulated, group in groupby(self.cells, lambda cell: cell.config.launcher.simulated):
                     (self.run_together if simulated else self.run_in_turn)(list(group))
             except InterruptedRunError as error:
                 self.exit_status = 128 + error.number
                 if not self.reported_signal:
                     say(self.console, f"{error} between two runs; the same command runs the rest")
 
-    def _plan(self, cells: list[Cell]) -> list[PlannedRun]:
-        return [PlannedRun(each, typed, next(self._headings), run_folder(each)) for each, typed in cells]
+    def _plan(self, cells: list[PlannedRun]) -> list[LaunchedRun]:
+        return [LaunchedRun(each, typed, next(self._headings), run_folder(each)) for each, typed in cells]
 
-    def run_in_turn(self, cells: list[Cell]) -> None:
+    def run_in_turn(self, cells: list[PlannedRun]) -> None:
         for place, group in groupby(self._plan(cells), lambda run: run.config.launcher.rendezvous):
             with contextlib.closing(Machines(runs := [*group], partial(say, self.console))) as machines:
                 for run in runs:
                     _resume(self._run(run, machines if place else local.launch))
 
-    def run_together(self, cells: list[Cell]) -> None:
+    def run_together(self, cells: list[PlannedRun]) -> None:
         """Simulate `launcher.at_once` stacks at a time, and divide the cores among them."""
         from distsgd.runner.stacks.engines import stacks_of
 
-        first = cells[0][0]
+        first = cells[0].config
         at_once = first.launcher.jobs or first.launcher.at_once or (1 if first.device == "cuda" else cores())
-        done: list[PlannedRun] = []
-        runs: list[PlannedRun] = []
+        done: list[LaunchedRun] = []
+        runs: list[LaunchedRun] = []
         for run in self._plan(cells):
             (done if run.done else runs).append(run)
         stacks = [[runs[index] for index in stack] for stack in stacks_of([run.config for run in runs], at_once)]
@@ -162,7 +163,7 @@ class Sweep:
         processes = StackJobs(partial(say, self.console)) if first.launcher.jobs else SideBySide()
         self._simulate_all([[run] for run in done] + stacks, at_once, processes)
 
-    def _simulate_all(self, stacks: list[list[PlannedRun]], at_once: int, processes: SideBySide) -> None:
+    def _simulate_all(self, stacks: list[list[LaunchedRun]], at_once: int, processes: SideBySide) -> None:
         with ThreadPoolExecutor(at_once) as pool:
             try:
                 while stacks:
@@ -174,7 +175,7 @@ class Sweep:
                     processes.stop(error.number)
                 raise
 
-    def _simulate(self, stack: list[PlannedRun], processes: SideBySide) -> list[PlannedRun]:
+    def _simulate(self, stack: list[LaunchedRun], processes: SideBySide) -> list[LaunchedRun]:
         """Train the runs of a stack in one process. Return those that it left unfinished, and that must run alone."""
         paused: dict[Path, Attempt] = {}
 
@@ -206,7 +207,7 @@ class Sweep:
                 return [run for run in stack if run.folder in paused]
         return []
 
-    def _run(self, run: PlannedRun, launch: Launch | Machines | None) -> Attempt:
+    def _run(self, run: LaunchedRun, launch: Launch | Machines | None) -> Attempt:
         """Run one configuration and print its result. Without `launch`, pause while the caller trains the run."""
         try:
             result = yield from self._run_or_skip(run, launch)
@@ -226,7 +227,7 @@ class Sweep:
         self.over += 1
         count(self.progress, self.over)
 
-    def _run_or_skip(self, run: PlannedRun, launch: Launch | Machines | None) -> Generator[PlannedRun, None, str]:
+    def _run_or_skip(self, run: LaunchedRun, launch: Launch | Machines | None) -> Generator[LaunchedRun, None, str]:
         """Train a run unless it is finished or running. Return the result in a few words."""
         if isinstance(launch, Machines) and run.config.launcher.node_rank:  # node 0 owns the folder and its lock
             return self._take_part(run, launch)
@@ -251,7 +252,7 @@ class Sweep:
                         yield run
             return _with_remarks(outcome(run.files.summary() or {}), run)
 
-    def _take_part(self, run: PlannedRun, machines: Machines) -> str:
+    def _take_part(self, run: LaunchedRun, machines: Machines) -> str:
         """Train on another machine than node 0."""
         own = replace(run, folder=own_folder(run))
         is_delivered = own.files.state().get("status") == "finished" and own.done
@@ -275,10 +276,10 @@ class Sweep:
         return f"node {run.config.launcher.node_rank} has finished"
 
     @contextlib.contextmanager
-    def _training(self, run: PlannedRun, keep: bool | None = None) -> Iterator[None]:
+    def _training(self, run: LaunchedRun, keep: bool | None = None) -> Iterator[None]:
         """Prepare the run's folder for the block that trains it, and write to state.json how it ended."""
         config, files = run.config, run.files
-        checkpoint = open_folder(run.folder, config, run.overrides, keep=keep)
+        checkpoint = open_folder(run.folder, config, run.settings, keep=keep)
         with _recording_failure(files):
             if note := beginning(run.folder, config, checkpoint, self.siblings):
                 run.report(self.console, note)
@@ -298,11 +299,11 @@ def _resume(attempt: Attempt, error: BaseException | None = None) -> None:
         attempt.throw(error) if error else next(attempt)
 
 
-def _with_remarks(result: str, run: PlannedRun) -> str:
+def _with_remarks(result: str, run: LaunchedRun) -> str:
     return "; ".join([result, *tracking.problems(run.config, run.folder), *saved_model.remarks(run.folder, run.config)])
 
 
-def _shown(run: PlannedRun, progress: Progress, has_bar: bool = True) -> contextlib.AbstractContextManager[None]:
+def _shown(run: LaunchedRun, progress: Progress, has_bar: bool = True) -> contextlib.AbstractContextManager[None]:
     config = run.config
     judged_by, in_steps = config.judged_by or "top1", bool(config.steps or config.tokens)
     view = View(config.epochs, config.evaluation.every, config.evaluated_model, judged_by, in_steps)

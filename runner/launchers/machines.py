@@ -22,7 +22,7 @@ from distsgd.core.network.streams import in_background, reason
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.launchers import local
 from distsgd.runner.launchers.gate import Gate, Start, compared
-from distsgd.runner.launchers.planned_runs import PlannedRun, open_folder
+from distsgd.runner.launchers.planned_runs import LaunchedRun, open_folder
 from distsgd.runner.launchers.ports import torch_store
 from distsgd.runner.launchers.rendezvous import LEAVE_S, named
 from distsgd.runner.launchers.roll_call import POLL_S, SILENT_BEATS, Machine, RollCall
@@ -38,11 +38,11 @@ UPLOAD = "copy the checkpoint to the bucket"
 SHORT_WAIT_S = 3.0  # such a wait is not reported
 
 
-def own_folder(run: PlannedRun) -> Path:
+def own_folder(run: LaunchedRun) -> Path:
     return meeting.folder_on(run.config.launcher.node_rank, run.folder)
 
 
-def is_uncollected(run: PlannedRun) -> bool:
+def is_uncollected(run: LaunchedRun) -> bool:
     """Return whether a run has its summary, but its launcher was stopped before all files had reached node 0."""
     files = RunFolder(own_folder(run))
     is_cut_short = meeting.apart(files.path) and files.state().get("status") != "finished"
@@ -52,7 +52,7 @@ def is_uncollected(run: PlannedRun) -> bool:
 class Machines(logging.Handler):
     """Keeps the meeting place from the first run of a command to the last, and prints what it logs."""
 
-    def __init__(self, runs: Sequence[PlannedRun], say: Callable[[str], None]) -> None:
+    def __init__(self, runs: Sequence[LaunchedRun], say: Callable[[str], None]) -> None:
         super().__init__()
         self.runs, self.say = {run.folder.name: replace(run) for run in runs}, say
         self._roll: RollCall | None = None
@@ -60,7 +60,7 @@ class Machines(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         self.say(record.getMessage().removeprefix("distsgd: "))
 
-    def arrive(self, run: PlannedRun) -> RollCall:
+    def arrive(self, run: LaunchedRun) -> RollCall:
         names, config = [*self.runs], run.config
         at = names.index(run.folder.name)
         own = Machine(uuid.uuid4().hex, names[at], names[:at], names[at + 1 :], compared(config))
@@ -96,7 +96,7 @@ def _send_all(roll: RollCall, shipping: Shipping, ticket: str) -> None:
 class Part:
     """This machine's part in one run. Call `meet`, open the folder, and then call `launch`."""
 
-    def __init__(self, machines: Machines, run: PlannedRun) -> None:
+    def __init__(self, machines: Machines, run: LaunchedRun) -> None:
         self.machines, self.run, self.config, self.roll = machines, run, run.config, machines.arrive(run)
         self.files, self.start = RunFolder(own_folder(run)), Start()
         store, ranks = self.roll.store, meeting.own_ranks(run.config)
@@ -108,7 +108,7 @@ class Part:
         roll, files, config = self.roll, self.files, self.config
         has_ended = is_uncollected(self.run)
         if roll.node == 0 and files.status() in (None, "finished") and not has_ended:
-            open_folder(files.path, config, self.run.overrides, "queued")
+            open_folder(files.path, config, self.run.settings, "queued")
         if roll.node and has_ended:
             self.start = Start(is_over=True)
             return

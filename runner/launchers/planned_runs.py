@@ -18,28 +18,30 @@ from distsgd.runner.config import freeze
 from distsgd.runner.configuration import changed_defaults, provenance, run_variables
 from distsgd.runner.errors import UnwritableError
 from distsgd.runner.identity import method_name
+from distsgd.runner.plan.planned_run import PlannedRun
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs import checkpoints, meeting, saved_model
 from distsgd.runner.runs.files import Row, write_json, write_text, writing
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.run import damage
 from distsgd.runner.runs.siblings import Siblings
-from distsgd.runner.schema import Cell, Config
+from distsgd.runner.schema import Config
 
 INITIAL_FILES = {"config.yaml", "overrides.txt", "environment.json", "state.json", "log"}
 NO_PROVENANCE = "; the run has no record of its code and data, which may have changed"
 
 
 @dataclass
-class PlannedRun:
-    """One run of a command. `heading` begins every line that is printed about it."""
+class LaunchedRun:
+    """A planned run in the hands of a launcher. `heading` begins every line that is printed about it."""
 
     config: Config
-    overrides: list[str]
+    settings: Request
     heading: str
     folder: Path
 
     @classmethod
-    def from_cells(cls, cells: Sequence[Cell], numbered: bool = True) -> list[Self]:
+    def from_cells(cls, cells: Sequence[PlannedRun], numbered: bool = True) -> list[Self]:
         named = zip(cells, headings(cells) if numbered else titles(cells), strict=True)
         return [cls(config, typed, name, run_folder(config)) for (config, typed), name in named]
 
@@ -67,9 +69,9 @@ def title(config: Config) -> str:
     return f"{method_name(config)} {config.nodes} node{'s' if config.nodes > 1 else ''}{gpus} seed {config.seed}"
 
 
-def titles(cells: Sequence[Cell]) -> list[str]:
+def titles(cells: Sequence[PlannedRun]) -> list[str]:
     """Return each run's title. Runs with the same title also show the overrides in which they differ."""
-    runs = [(title(config), [word for word in typed if not word.startswith("seed=")]) for config, typed in cells]
+    runs = [(title(config), typed.without("seed").words) for config, typed in cells]
     common: dict[str, set[str]] = {}  # by title without the seed
     for name, words in runs:
         common.setdefault(name.rpartition(" ")[0], {*words}).intersection_update(words)
@@ -77,7 +79,7 @@ def titles(cells: Sequence[Cell]) -> list[str]:
     return [f"{name}, {' '.join(words)}" if words else name for name, words in own]
 
 
-def headings(cells: Sequence[Cell]) -> list[str]:
+def headings(cells: Sequence[PlannedRun]) -> list[str]:
     """Return the titles, numbered if there are several."""
     return [f"[{at}/{len(cells)}] {name}" if len(cells) > 1 else name for at, name in enumerate(titles(cells), 1)]
 
@@ -106,7 +108,7 @@ def beginning(folder: Path, config: Config, last: Row | None, siblings: Siblings
 def open_folder(
     folder: Path,
     config: Config,
-    overrides: list[str],
+    settings: Request,
     status: str = "running",
     reason: str | None = None,
     keep: bool | None = None,
@@ -142,7 +144,7 @@ def open_folder(
             if run.environment_file.exists():  # keep that of the earlier attempt
                 run.environment_file.rename(folder / f"environment-{len(list(folder.glob('environment*.json')))}.json")
         provenance.keep_files(config)
-        write_text(run.overrides_file, "".join(f"{override}\n" for override in overrides))
+        write_text(run.overrides_file, "".join(f"{setting}\n" for setting in settings))
         write_json(run.environment_file, environment(config))
         write_text(run.config_file, freeze(config))  # from here on the folder is listed as a run
         run.write_state(status, reason)

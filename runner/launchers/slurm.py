@@ -24,18 +24,19 @@ from distsgd.core.open_files import allow_many
 from distsgd.runner.configuration.slurm_settings import parameters
 from distsgd.runner.errors import ConfigError, DoubtError, LimitError, SubmissionError, UnreachableError
 from distsgd.runner.launchers import job_record, jobs, queue, sbatch, snapshot
-from distsgd.runner.launchers.planned_runs import PlannedRun, beginning, finished_before, open_folder, say, title
+from distsgd.runner.launchers.planned_runs import LaunchedRun, beginning, finished_before, open_folder, say, title
 from distsgd.runner.launchers.slurm_environment import AGAIN, UNNEEDED
 from distsgd.runner.launchers.slurm_task import SlurmTask, WorkerTask
 from distsgd.runner.launchers.spending import spending
 from distsgd.runner.machine import locks
 from distsgd.runner.machine.slurm import why_no_slurm
+from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.runs import saved_model
 from distsgd.runner.runs.files import Row, write_json
 from distsgd.runner.runs.order import shorten
 from distsgd.runner.runs.run import ACTIVE
 from distsgd.runner.runs.siblings import Siblings
-from distsgd.runner.schema import Cell, Config
+from distsgd.runner.schema import Config
 
 SUBMISSIONS = "runs/.slurm"  # below results_dir
 MOST_CELLS = 500  # per array; SLURM's MaxArraySize is 1,001 by default, and each run's lock is an open file
@@ -63,7 +64,7 @@ CANCEL_UNNEEDED = (  # the first line of the teardown has saved srun's status
 
 
 @dataclass
-class Placed(PlannedRun):
+class Placed(LaunchedRun):
     """A run that goes to SLURM, or one of its independent workers."""
 
     worker: int | None = None
@@ -92,7 +93,7 @@ class Placed(PlannedRun):
 _placed = Placed.from_cells
 
 
-def submit(cells: list[Cell], console: Console) -> int:
+def submit(cells: list[PlannedRun], console: Console) -> int:
     """Submit the runs that are not finished, queued or running. Return 1 if SLURM rejects any, else 0.
 
     A living run with independent workers gets jobs for the workers that have none.
@@ -130,7 +131,7 @@ def _tell_held(submitted: list[Placed], console: Console) -> None:
 
 def submit_task(config: Config, task: Callable[[], None]) -> tuple[str, str | None, Path]:
     """Submit one job with the resources of `config`. Return its id, its cluster and the folder of its output."""
-    array = _placed([(config, [])])
+    array = _placed([PlannedRun(config)])
     submission = _new_submission(array)
     script, resources = _request(array, submission)
     with suppress(DoubtError):
@@ -144,7 +145,7 @@ def submit_task(config: Config, task: Callable[[], None]) -> tuple[str, str | No
     return job, cluster, submission
 
 
-def dry_run(cells: list[Cell], console: Console) -> int:
+def dry_run(cells: list[PlannedRun], console: Console) -> int:
     """Print each batch script and the answer of `sbatch --test-only`. Return 1 if SLURM would reject one, else 0."""
     exit_status = 0
     new = [run for run in _placed(cells) if not (run.done or run.files.status() in ACTIVE)]
@@ -280,7 +281,7 @@ def _submit_array(array: list[Placed], console: Console, in_doubt: bool) -> bool
             snapshot.take(submission)
         for run in runs:  # write "queued" before sbatch, so that it cannot overwrite a rank's "running"
             run.report_damage(console)
-            checkpoint = open_folder(run.folder, run.config, run.overrides, "queued", "submitted to SLURM")
+            checkpoint = open_folder(run.folder, run.config, run.settings, "queued", "submitted to SLURM")
             notes.append(beginning(run.folder, run.config, checkpoint, siblings))
             run.files.job_file.unlink(missing_ok=True)  # from an earlier attempt
         ids, error = _submit_in_parts(_jobs(runs), submission)

@@ -7,7 +7,7 @@ from pathlib import Path
 from distsgd.runner.configuration.resolve import steps_of
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import chosen, method_name, settings_told
-from distsgd.runner.launchers.planned_runs import PlannedRun
+from distsgd.runner.launchers.planned_runs import LaunchedRun
 from distsgd.runner.runs import checkpoints, configured
 from distsgd.runner.runs.finding import finished
 from distsgd.runner.runs.folder import RunFolder
@@ -18,7 +18,7 @@ FLOPS = {"A100s": 60e12, "V100s": 9e12}
 SIZES = ("nodes", "gpus_per_node", "batch_size", "device")
 
 
-def spending(runs: Sequence[PlannedRun], verb: str = "submitting") -> Iterator[str]:
+def spending(runs: Sequence[LaunchedRun], verb: str = "submitting") -> Iterator[str]:
     """Describe the runs that are about to be submitted."""
     if not runs:
         return
@@ -46,7 +46,7 @@ def _count(values: Iterable[float], unit: str) -> str:
     return f"{' to '.join(ends)} {unit}{'' if ordered[-1] == 1 else 's'}"
 
 
-def _gpu_hours(runs: Sequence[PlannedRun]) -> str:
+def _gpu_hours(runs: Sequence[LaunchedRun]) -> str:
     """Estimate the hours from the user's finished runs if each run has one like it, or else from the models' FLOP."""
     try:
         work = [(run.config, run.config.ranks * _steps_left(run)) for run in runs]
@@ -66,7 +66,7 @@ def _gpu_hours(runs: Sequence[PlannedRun]) -> str:
     return f"{estimates} in all, for computing alone; a slow network or disk can multiply that"
 
 
-def _steps_left(run: PlannedRun) -> int:
+def _steps_left(run: LaunchedRun) -> int:
     saved = None if run.config.rerun else checkpoints.newest(run.folder)
     return max(0, steps_of(run.config) - int(saved["step"] if saved else 0))
 
@@ -78,7 +78,7 @@ def _kind(config: Config) -> tuple[object, ...]:
     return *parts, *(config[key] for key in SIZES), *changed
 
 
-def _measured_s(runs: Sequence[PlannedRun]) -> dict[tuple[object, ...], float]:
+def _measured_s(runs: Sequence[LaunchedRun]) -> dict[tuple[object, ...], float]:
     """Return the seconds per step of the finished jobs in these runs' folders, and of their paper's timing runs."""
     places = {Path(run.config.results_dir).expanduser() for run in runs}
     groups = {str(run.config.choices.get("experiment") or chosen(run.config, "algorithm")) for run in runs}

@@ -7,10 +7,10 @@ from distsgd.algorithms.compression.power_sgd import PowerSGD
 from distsgd.core import choosing
 from distsgd.core.choosing import Choice, Facts
 from distsgd.errors import ConfigError
-from distsgd.runner.configuration.typed import key_of
 from distsgd.runner.planning.facts import facts_of
 from distsgd.runner.planning.plan import Way, throughput, with_settings
 from distsgd.runner.planning.rows import Question
+from distsgd.runner.request.typed import key_of
 
 
 @dataclass(frozen=True)

@@ -6,7 +6,8 @@ from typing import NamedTuple
 
 from distsgd.core.conf.options import options_of
 from distsgd.core.conf.yaml_files import read_yaml
-from distsgd.runner.configuration.typed import key_of, own_folders, refusal, without_folders
+from distsgd.runner.request.request import Request
+from distsgd.runner.request.typed import key_of, refusal
 
 
 class Machine(NamedTuple):
@@ -22,7 +23,7 @@ def by_name(words: Sequence[str]) -> list[str]:
         is_file = key_of(word) == "cluster" and file.is_file()
         if is_file and file.parent.name == "cluster":
             named += [f"cluster={file.stem}", f"--config-dir={file.parents[1]}"]
-        elif is_file and file.stem not in options_of("cluster", own_folders(words)):
+        elif is_file and file.stem not in options_of("cluster", Request.of(words).option_folders()):
             remedy = f"move it, and write cluster=calibrated/cluster/{file.stem}.yaml"
             raise refusal(word, "the file must be in a folder named cluster", remedy)
         else:
@@ -32,14 +33,16 @@ def by_name(words: Sequence[str]) -> list[str]:
 
 def adds_only_clusters(word: str) -> bool:
     """Return whether this is a `--config-dir` that a real run does not need. Other machines may lack the folder."""
-    return any([each.name for each in folder.glob("[!.]*")] == ["cluster"] for folder in without_folders([word])[1])
+    return any([each.name for each in folder.glob("[!.]*")] == ["cluster"] for folder in Request.of([word]).folders)
 
 
 def machine_of(words: Sequence[str]) -> Machine:
     """Return what the user's cluster file sets itself. The time that it might inherit is not the user's."""
     words = by_name(words)
     names = [word.partition("=")[2] for word in words if key_of(word) == "cluster"]
-    files = (folder / "cluster" / f"{name}.yaml" for name in names[-1:] for folder in own_folders(words))
+    files = (
+        folder / "cluster" / f"{name}.yaml" for name in names[-1:] for folder in Request.of(words).option_folders()
+    )
     content = (read_yaml(file)[0] or {}) if (file := next(filter(Path.is_file, files), None)) else {}
     seconds = compute.get("seconds") if isinstance(compute := content.get("compute"), dict) else None
     if not isinstance(seconds, int | float) or {"cluster.compute.seconds", "cost.seconds_per_gradient"} & {

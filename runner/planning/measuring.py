@@ -8,12 +8,13 @@ from typing import NamedTuple
 import torch
 
 from distsgd.runner.configuration import tokenizing
-from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.factories import make_model
 from distsgd.runner.configuration.inherited import drop_unused_settings
 from distsgd.runner.configuration.resolve import resolve
-from distsgd.runner.configuration.typed import key_of
 from distsgd.runner.data import prepare
+from distsgd.runner.request.compose import compose
+from distsgd.runner.request.request import Request
+from distsgd.runner.request.typed import key_of
 from distsgd.runner.schema import Composed, Config
 from distsgd.runner.training.proportions import modelled_layers
 from distsgd.runner.training.simulation import Simulation
@@ -30,7 +31,7 @@ class Own(NamedTuple):
 
 def measured(typed: Sequence[str], seconds: float | None = None, limit_s: float = LIMIT_S) -> Own:
     """Return the model's number of parameters, and the median seconds per gradient unless they are given."""
-    [(composed, _)] = compose([*typed, "launcher=simulated"])
+    [(composed, _)] = compose(Request.of([*typed, "launcher=simulated"]))
     config = resolve(composed)
     simulation = Simulation(config, torch.device(config.device))
     assert simulation.replicas is not None
@@ -68,9 +69,9 @@ def as_network(shapes: Sequence[Sequence[int]]) -> str:
 
 def shapes_of(typed: Sequence[str]) -> list[list[int]]:
     """Return the shapes of the model's trainable parameters."""
-    config = Config(compose([*typed])[0][0])
+    config = Config(compose(Request.of([*typed]))[0][0])
     if "model=pretrained" in typed:  # only resolving fetches it, and gives the dataset its tokenizer
-        config = resolve(compose([*typed, "launcher=simulated"])[0][0])
+        config = resolve(compose(Request.of([*typed, "launcher=simulated"]))[0][0])
     drop_unused_settings(config)
     tokenizing.prepare(config)
     return [[*each.shape] for each in make_model(config, prepare(config.dataset)).parameters() if each.requires_grad]

@@ -12,10 +12,10 @@ from pathlib import Path
 from distsgd.core.conf.build import locate, nearest
 from distsgd.core.conf.options import options_of, read_option
 from distsgd.runner import identity
-from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.resolve import resolve
-from distsgd.runner.configuration.typed import own_folders
 from distsgd.runner.errors import ConfigError, require
+from distsgd.runner.request.compose import compose
+from distsgd.runner.request.request import Request
 from distsgd.runner.schema import Composed, Config
 
 TIMES_ALONE = ("launcher=simulated", "problem=none", "batch_size=1", "steps=120000", "dry_run=true")
@@ -39,12 +39,12 @@ def on_cluster(
     words = [*TIMES_ALONE, *(word for word in typed if word not in own)]
     nodes = next((word.partition("=")[2] for word in reversed(words) if word.startswith("nodes=")), "4")
     words.append(f"problem.train_samples={1000 * 8 * int(nodes)}")
-    [(base, _)] = compose(words)
-    folders = own_folders([*typed])
+    [(base, _)] = compose(Request.of(words))
+    folders = Request.of([*typed]).option_folders()
     known = options_of("algorithm", folders)
     accepted = {name: _setting_names(name, known, words, folders) for name in chosen or ()}
     if any(_key(word) == "algorithm._target_" for word in own):
-        [(config, _)] = compose([*words, *own])
+        [(config, _)] = compose(Request.of([*words, *own]))
         yield identity.chosen(config, "algorithm"), resolve(config)
         own = []
     for word in own:
@@ -55,7 +55,7 @@ def on_cluster(
     for name in chosen or known:
         overrides = [word for word in own if _setting(word) in accepted[name]]
         if overrides or name not in known:
-            [(config, _)] = compose([*words, f"algorithm={name}", *overrides])
+            [(config, _)] = compose(Request.of([*words, f"algorithm={name}", *overrides]))
         else:
             config = copy.deepcopy(base)
             _choose(config, "algorithm", name, folders, {_key(word) for word in typed})
@@ -74,7 +74,7 @@ def on_cluster(
 
 def _setting_names(name: str, known: Sequence[str], words: Sequence[str], folders: Sequence[Path]) -> set[str]:
     if ":" in name:  # module:Class
-        [(config, _)] = compose([*words, f"algorithm={name}"])
+        [(config, _)] = compose(Request.of([*words, f"algorithm={name}"]))
         return {*config.algorithm, *inspect.signature(locate(config.algorithm["_target_"], "algorithm")).parameters}
     require(name in known, "--methods", name, "there is no such method", nearest(name, known))
     return set(read_option("algorithm", name, folders)[0])

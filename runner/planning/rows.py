@@ -4,7 +4,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
-from distsgd.runner.configuration.typed import key_of
 from distsgd.runner.planning import memory
 from distsgd.runner.planning.clock import Accumulated, Asked
 from distsgd.runner.planning.jobs import job_of
@@ -12,6 +11,7 @@ from distsgd.runner.planning.measuring import as_network
 from distsgd.runner.planning.methods import on_cluster
 from distsgd.runner.planning.plan import ACCUMULATION, BASELINE, TARGET, Way, ways
 from distsgd.runner.planning.surviving import Hazard, better, restarting
+from distsgd.runner.request.typed import key_of
 from distsgd.runner.schema import Config
 
 PERIODIC = ("local_sgd", "diloco", "streaming_diloco")

@@ -4,12 +4,13 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from distsgd.errors import as_typed
-from distsgd.runner.configuration.compose import compose_all
 from distsgd.runner.configuration.resolve import Resolver
 from distsgd.runner.configuration.tuning import make_provisional
-from distsgd.runner.configuration.typed import key_of
+from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.racing.ladder import Point
-from distsgd.runner.schema import Cell
+from distsgd.runner.request.compose import compose_all
+from distsgd.runner.request.request import Request
+from distsgd.runner.request.typed import key_of
 
 
 class Line(NamedTuple):
@@ -25,12 +26,12 @@ class Line(NamedTuple):
         return ["experiment=race", *(word for word in self.typed if key_of(word) not in self.settings), *own]
 
 
-def resolved(lines: Sequence[Line]) -> list[Cell]:
+def resolved(lines: Sequence[Line]) -> list[PlannedRun]:
     """Return the runs of these lines. A rate that is `tune` is provisional."""
     resolver, cells = Resolver(), []
-    for [(config, words)] in compose_all([line.words for line in lines]):
+    for [(config, words)] in compose_all([Request.of(line.words) for line in lines]):
         make_provisional(config)
-        cells.append((resolver(config), words))
+        cells.append(PlannedRun(resolver(config), words))
     return cells
 
 

@@ -16,18 +16,19 @@ from distsgd.runner.cluster import make
 from distsgd.runner.cluster.codecs import speeds_of
 from distsgd.runner.config import TUNE
 from distsgd.runner.configuration import tokenizing
-from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.factories import make_model
 from distsgd.runner.configuration.inherited import drop_unused_settings
-from distsgd.runner.configuration.one_machine import alone
 from distsgd.runner.configuration.resolve import resolve
-from distsgd.runner.configuration.typed import key_of
 from distsgd.runner.data import prepare
+from distsgd.runner.plan.one_machine import alone
 from distsgd.runner.planning.clock import accumulating
 from distsgd.runner.planning.facts import facts_of
 from distsgd.runner.planning.measuring import planned_shapes
 from distsgd.runner.racing.candidates import ALONE, Candidate
 from distsgd.runner.racing.lines import Line
+from distsgd.runner.request.compose import compose
+from distsgd.runner.request.request import Request
+from distsgd.runner.request.typed import key_of
 from distsgd.runner.schema import Composed, Config, Node
 
 SMALL = 100_000  # a model with at most this many parameters is raced itself
@@ -58,7 +59,7 @@ def overridden(words: Sequence[str], new: Sequence[str]) -> list[str]:
 
 
 def composed(words: Sequence[str]) -> Composed:
-    [(config, _)] = compose(["experiment=race", *words])
+    [(config, _)] = compose(Request.of(["experiment=race", *words]))
     return config
 
 
@@ -169,7 +170,7 @@ class Task:
         """Return one run of so many gradients per machine. A candidate without a rate gets a search."""
         typed, settings, cost = self.raced, candidate.settings, make.cost(self.config)
         if candidate.is_alone:  # these settings may come from a cluster file
-            typed = alone(typed)
+            typed = alone(Request.of(typed)).words
             settings |= {"cluster.links": [], "cluster.regions": None}
             settings |= {"cluster.compute.slow": None, "cluster.compute.sleep_ranks": []}
         if candidate.choice.compression == "power_sgd" and self.is_stand_in:

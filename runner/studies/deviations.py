@@ -9,15 +9,16 @@ from typing import Any
 from distsgd.errors import as_typed
 from distsgd.runner import identity
 from distsgd.runner.config import follows_rule, known_lr
-from distsgd.runner.configuration.compose import compose_built_in
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import GROUPS, VIRTUAL_GROUPS, flat, is_outside, method_name
+from distsgd.runner.request import catalogue
+from distsgd.runner.request.compose import compose_built_in
+from distsgd.runner.request.file_format import ON_A_CLUSTER
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs.files import read_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.run import Run
 from distsgd.runner.schema import Settings
-from distsgd.runner.studies import catalogue
-from distsgd.runner.studies.file_format import ON_A_CLUSTER
 
 IMAGENET = 1_281_167  # training images
 NETWORK = re.compile(r"(NCCL|RCCL|GLOO|UCX|FI)_(?!DEBUG|LOG).*")
@@ -67,7 +68,7 @@ def _other_sizes(study: catalogue.Study, cells: Sequence[Settings]) -> list[str]
 def paper_sizes(study: catalogue.Study) -> list[int]:
     """Return the study's numbers of nodes at scale=paper."""
     lines = study.commands("paper") if "paper" in study.lines else []
-    return sorted({config.nodes for config in _composed(tuple(map(tuple, lines)))})
+    return sorted({config.nodes for config in _composed(tuple(lines))})
 
 
 def other_data(runs: Sequence[Run]) -> list[str]:
@@ -179,14 +180,14 @@ def paper_keys(paper: str) -> set[str]:
 
 def _at_scale_paper(studies: Sequence[catalogue.Study], algorithm: str) -> list[Settings]:
     """Return the runs of a method in these studies at scale=paper, for one seed."""
-    lines = [tuple(line) for study in studies if "paper" in study.lines for line in study.commands("paper")]
-    return _composed(tuple(line for line in lines if f"algorithm={algorithm}" in line))
+    lines = [line for study in studies if "paper" in study.lines for line in study.commands("paper")]
+    return _composed(tuple(line for line in lines if line.get("algorithm") == algorithm))
 
 
 @lru_cache(maxsize=64)  # a report asks for the same lines many times
-def _composed(lines: tuple[tuple[str, ...], ...]) -> list[Settings]:
+def _composed(lines: tuple[Request, ...]) -> list[Settings]:
     try:
-        return _of_one_seed([config for config, _ in compose_built_in([[*line] for line in lines])])
+        return _of_one_seed([config for config, _ in compose_built_in(lines)])
     except ConfigError:  # a user's own option has no counterpart
         return []
 

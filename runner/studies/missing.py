@@ -1,12 +1,11 @@
 """Name the runs of a study that have not finished."""
 
-import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from distsgd.runner.configuration.typed import key_of
 from distsgd.runner.identity import is_outside
 from distsgd.runner.report.unfinished import NOT_STARTED
+from distsgd.runner.request.request import Request, Setting
 from distsgd.runner.runs.run import Run
 from distsgd.runner.schema import Settings
 
@@ -15,10 +14,10 @@ MOST_LINES = 24
 
 @dataclass(frozen=True)
 class MissingRun:
-    """A run that a study needs, with the words of its command line and its status."""
+    """A run that a study needs, with its settings and its status."""
 
     config: Settings
-    words: Sequence[str]
+    settings: Request
     status: str = NOT_STARTED
     run: Run | None = None  # if it has been started
 
@@ -31,11 +30,11 @@ def sentence(study: str, runs: Sequence[MissingRun], finished: int) -> str:
 
 def named(runs: Sequence[MissingRun]) -> str:
     """Describe the runs in few words, such as "algorithm=sgp nodes=16,32 seed=0,1,2 (queued)"."""
-    common = {word for word in runs[0].words if all(word in run.words for run in runs)} if runs else set()
+    common = {each for each in runs[0].settings if all(each in run.settings for run in runs)} if runs else set()
     seeds: dict[tuple[str, str, int], list[int]] = {}
     for run in runs:
-        words = [word for word in run.words if word not in common or word.startswith(("algorithm", "topology"))]
-        method = shlex.join(word for word in words if _is_shown(word))
+        own = run.settings.keeping(lambda each: each not in common or str(each).startswith(("algorithm", "topology")))
+        method = str(own.keeping(_is_shown))
         seeds.setdefault((method, run.status, run.config.nodes), []).append(run.config.seed)
     sizes: dict[tuple[str, str, str], list[int]] = {}
     for (method, status, nodes), values in seeds.items():
@@ -44,8 +43,8 @@ def named(runs: Sequence[MissingRun]) -> str:
     return "; ".join(lines[:MOST_LINES]) + "; and others" * (len(lines) > MOST_LINES)
 
 
-def _is_shown(word: str) -> bool:
-    return key_of(word) not in ("experiment", "nodes", "seed") and not is_outside(key_of(word))
+def _is_shown(setting: Setting) -> bool:
+    return setting.key not in ("experiment", "nodes", "seed") and not is_outside(setting.key)
 
 
 def _listed(values: Sequence[int]) -> str:

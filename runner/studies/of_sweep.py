@@ -4,18 +4,18 @@ import hashlib
 from collections.abc import Sequence
 
 from distsgd.runner.config import RATES
-from distsgd.runner.configuration.typed import key_of
 from distsgd.runner.identity import is_outside
-from distsgd.runner.schema import Cell
-from distsgd.runner.studies.catalogue import Study
+from distsgd.runner.plan.planned_run import PlannedRun
+from distsgd.runner.request.catalogue import Study
+from distsgd.runner.request.request import Request, Setting
 
 NO_PANELS = ("algorithm", "compression", "seed", "tuning", "optimizer", "cluster", "cost")  # they tell lines apart
 MOST_COMBINATIONS = 12  # each gets a panel
 
 
-def study_of(words: Sequence[str], cells: Sequence[Cell]) -> Study:
+def study_of(request: Request, cells: Sequence[PlannedRun]) -> Study:
     """Describe the results of a command line. `cells` has one run for each combination of its settings."""
-    config = cells[0][0]
+    config = cells[0].config
     score = config.judged_by or "top1"
     criterion = {"steps": ["steps_to_target"], "time": ["time_to_target_s"]}
     values = [
@@ -26,7 +26,7 @@ def study_of(words: Sequence[str], cells: Sequence[Cell]) -> Study:
     shown = {"x": "step" if config.steps or config.is_analytic else "epoch", "panels": _panels(cells)}
     curves = [score] if config.is_analytic or config.evaluation.get("train_samples") == 0 else [score, "train_loss"]
     return Study(
-        name=f"{str(config.choices.get('experiment') or 'tuned').replace('/', '-')}-{_digest(words)}",
+        name=f"{str(config.choices.get('experiment') or 'tuned').replace('/', '-')}-{_digest(request)}",
         title="Tuned runs",
         source="not in the paper",
         lines={},
@@ -36,13 +36,13 @@ def study_of(words: Sequence[str], cells: Sequence[Cell]) -> Study:
     )
 
 
-def _panels(cells: Sequence[Cell]) -> list[str]:
+def _panels(cells: Sequence[PlannedRun]) -> list[str]:
     """Return the swept settings that get panels: the graph first, and then others while they fit."""
-    swept: dict[str, set[str]] = {}
-    for word in (word for _, words in cells for word in words):
-        key = key_of(word).removesuffix("._target_")
+    swept: dict[str, set[Setting]] = {}
+    for setting in (each for cell in cells for each in cell.settings):
+        key = setting.key.removesuffix("._target_")
         if key.partition(".")[0] not in NO_PANELS and key not in RATES and not is_outside(key):
-            swept.setdefault(key, set()).add(word)
+            swept.setdefault(key, set()).add(setting)
     chosen = []
     count = 1
     for key in sorted(swept, key=lambda key: key != "topology"):
@@ -52,9 +52,7 @@ def _panels(cells: Sequence[Cell]) -> list[str]:
     return chosen
 
 
-def _digest(words: Sequence[str]) -> str:
+def _digest(request: Request) -> str:
     """Hash the settings of a command, so that another sweep does not overwrite its files. More seeds do."""
-    keys = {key_of(word) for word in words if "=" in word} - {"seed"}
-    keys = {key for key in keys if key == "launcher" or not is_outside(key)}
-    kept = sorted(word for word in words if key_of(word) in keys)
+    kept = sorted(str(each) for each in request.without("seed") if each.key == "launcher" or not is_outside(each.key))
     return hashlib.sha256(" ".join(kept).encode()).hexdigest()[:4]

@@ -13,11 +13,11 @@ from distsgd.runner.report.naming import check_math
 from distsgd.runner.report.published import by_nodes
 from distsgd.runner.report.quantities import Y_AXES
 from distsgd.runner.report.renaming import renamed
+from distsgd.runner.request.catalogue import Study
+from distsgd.runner.request.file_format import file_error
 from distsgd.runner.runs.finding import filter_runs
 from distsgd.runner.runs.metrics import METRICS, TO_A_TARGET, metric_of, why_missing
 from distsgd.runner.runs.run import Run
-from distsgd.runner.studies.catalogue import Study
-from distsgd.runner.studies.file_format import file_error
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure

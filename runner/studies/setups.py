@@ -8,7 +8,7 @@ runs may come from another machine, an archive or an earlier release.
 import contextlib
 import shlex
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -16,16 +16,16 @@ from typing import Any
 from distsgd.errors import as_typed
 from distsgd.runner import identity
 from distsgd.runner.config import follows_rule
-from distsgd.runner.configuration.compose import compose_built_in
-from distsgd.runner.configuration.typed import key_of, without_folders
 from distsgd.runner.report.unfinished import NOT_STARTED
+from distsgd.runner.request import catalogue
+from distsgd.runner.request.compose import compose_built_in
+from distsgd.runner.request.request import ComposedRun, Request, Setting
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.files import read_json
 from distsgd.runner.runs.finding import of_preset
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.run import Run
-from distsgd.runner.schema import ComposedCell, Settings
-from distsgd.runner.studies import catalogue
+from distsgd.runner.schema import Settings
 from distsgd.runner.studies.deviations import LENGTH, deviations_of, other_data
 from distsgd.runner.studies.missing import MissingRun
 
@@ -39,7 +39,7 @@ class Entry:
     """The configuration and the command line of a run, which a study lists or a user has made."""
 
     config: Settings
-    words: Sequence[str] = ()
+    line: Request = field(default_factory=Request)
 
     @cached_property
     def settings(self) -> Values:
@@ -76,7 +76,7 @@ class Setup:
     runs: list[Run]  # the finished ones
     configs: list[Settings]  # of these runs
     missing: list[MissingRun]
-    words: list[str]  # what the user has added to the study's command, except nodes and seeds
+    added: Request  # what the user has added to the study's command, except nodes and seeds
 
     @property
     def rank(self) -> tuple[bool, bool, bool, int, int]:
@@ -118,13 +118,13 @@ class ClusterRuns:
         *made, empty = self.setups(compose_built_in(study.commands(self.scale)))
         return made or [empty]
 
-    def usual_words(self) -> list[str]:
+    def usual_settings(self) -> Request:
         """Return what the user types to run the paper's model and data, such as the data's folder."""
         setups = [each for study in self._studies for each in self.of_study(study)] if self.runs else []
         fitting = sorted((each for each in setups if each.has_papers_task), key=lambda each: each.rank)
-        return [word for each in fitting[:1] for word in each.words if key_of(word) not in LENGTH]
+        return fitting[0].added.without(*LENGTH) if fitting else Request()
 
-    def setups(self, cells: Sequence[ComposedCell]) -> list[Setup]:
+    def setups(self, cells: Sequence[ComposedRun]) -> list[Setup]:
         """Return the setups of the runs `cells`, in the order of their `rank`.
 
         The last one is the paper's own without any run.
@@ -160,10 +160,9 @@ class ClusterRuns:
     def _on_other_sizes(self, listed: Sequence[Entry]) -> list[Entry]:
         """Compose the listed runs for the user's other numbers of nodes, because a setting may depend on that."""
         sizes = sorted(_sizes(self.runs) - _sizes(listed))
-        lines = dict.fromkeys(tuple(word for word in each.words if key_of(word) != "nodes") for each in listed)
-        return [
-            Entry(*cell) for cell in compose_built_in([[*line, f"nodes={nodes}"] for line in lines for nodes in sizes])
-        ]
+        lines = dict.fromkeys(each.line.without("nodes") for each in listed)
+        resized = [line.with_values({"nodes": nodes}) for line in lines for nodes in sizes]
+        return [Entry(*cell) for cell in compose_built_in(resized)]
 
     def _changes(self, possible: Sequence[Entry]) -> Iterable[Values]:
         """Yield what the user may have changed. A run that is closer to another study's belongs to that one."""
@@ -182,8 +181,8 @@ class ClusterRuns:
         shown = [run for run in members if run.config.nodes in sizes]
         finished = [run for run in shown if self.runs[run].summary is not None]
         missing = self._missing([each for each in possible if each.config.nodes in sizes], shown, changes)
-        words = _typed(self.runs[shown[0]], members[shown[0]], changes) if shown else []
-        return Setup(changes, [self.runs[run] for run in finished], [run.config for run in finished], missing, words)
+        added = _typed(self.runs[shown[0]], members[shown[0]], changes) if shown else Request()
+        return Setup(changes, [self.runs[run] for run in finished], [run.config for run in finished], missing, added)
 
     def _shown_sizes(self, listed: set[int], present: list[int]) -> set[int]:
         """Return the study's numbers of nodes, and one of the user's in place of each that has no run.
@@ -207,12 +206,10 @@ class ClusterRuns:
             first, *_ = by_seed.values()
             made = [run for run in first.comparable(runs) if run.settings == first.with_changes(changes)]
             unfinished = [run for run in made if self.runs[run].summary is None]
-            missing += [
-                MissingRun(run.config, first.words, self.runs[run].status, self.runs[run]) for run in unfinished
-            ]
+            missing += [MissingRun(run.config, first.line, self.runs[run].status, self.runs[run]) for run in unfinished]
             absent = [each for seed, each in by_seed.items() if all(run.config.seed != seed for run in made)]
             needed = max(0, len(by_seed) - len(made))
-            missing += [MissingRun(each.config, each.words, NOT_STARTED) for each in absent[:needed]]
+            missing += [MissingRun(each.config, each.line, NOT_STARTED) for each in absent[:needed]]
         return missing
 
 
@@ -220,13 +217,12 @@ def _sizes(entries: Iterable[Entry]) -> set[int]:
     return {each.config.nodes for each in entries}
 
 
-def _typed(run: Run, counterpart: Entry, changes: Values) -> list[str]:
-    """Return the words that the user has added to a run's line. An archive has no record of them, only the changes."""
+def _typed(run: Run, counterpart: Entry, changes: Values) -> Request:
+    """Return what the user has added to a run's line. An archive has no record of them, only the changes."""
     files = RunFolder(run.folder)
     with contextlib.suppress(OSError, ValueError):
-        added = [word for word in files.overrides() if word not in counterpart.words or key_of(word) in changes]
-        _, folders = without_folders(shlex.split((read_json(files.environment_file) or {}).get("command", "")))
-        flags = [f"--config-dir={folder}" for folder in folders]
-        return [word for word in added if key_of(word) not in NOT_REPEATED] + flags
+        added = Request.of(files.overrides()).keeping(lambda each: each not in counterpart.line or each.key in changes)
+        command = Request.of(shlex.split((read_json(files.environment_file) or {}).get("command", "")))
+        return added.without(*NOT_REPEATED) + Request(folders=command.folders)
     known = {key: value for key, value in changes.items() if value is not ... and key not in identity.PROVENANCE}
-    return [f"{key.rstrip('.')}={as_typed(value)}" for key, value in known.items()]
+    return Request(tuple(Setting(key.rstrip("."), as_typed(value)) for key, value in known.items()))

@@ -7,17 +7,18 @@ from typing import Any
 
 from distsgd.runner import identity
 from distsgd.runner.config import known_lr
-from distsgd.runner.configuration.compose import compose_all
 from distsgd.runner.errors import ConfigError
+from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.report.unfinished import NOT_STARTED, of_searches, stand_in
+from distsgd.runner.request import catalogue
+from distsgd.runner.request.compose import compose_all
+from distsgd.runner.request.file_format import ON_A_CLUSTER
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.finding import finished, of_preset, read_run
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.run import Run
-from distsgd.runner.schema import Cell, Composed, Config, Settings
-from distsgd.runner.studies import catalogue
+from distsgd.runner.schema import Composed, Config, Settings
 from distsgd.runner.studies.deviations import deviations_of, mixed_machines, other_data
-from distsgd.runner.studies.file_format import ON_A_CLUSTER
 from distsgd.runner.studies.missing import MissingRun
 
 MACHINE_KEYS = {"launcher", "device", "backend", "threads_per_worker"}
@@ -124,9 +125,9 @@ def deviation_notes(deviations: Sequence[str], runs: Sequence[Run]) -> list[str]
     return [*notes, f"Caution: {mixed}."] if (mixed := mixed_machines(runs)) else notes
 
 
-def unfinished(cells: Sequence[Cell]) -> list[MissingRun]:
+def unfinished(cells: Sequence[PlannedRun]) -> list[MissingRun]:
     """Return those of a command's runs that have not finished."""
-    by_folder = {run_folder(config): (config, words) for config, words in cells}
+    by_folder = {cell.folder: cell for cell in cells}
     runs = [MissingRun(*cell, RunFolder(folder).status() or NOT_STARTED) for folder, cell in by_folder.items()]
     return [run for run in runs if run.status != "finished"]
 

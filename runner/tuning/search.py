@@ -6,23 +6,23 @@ from pathlib import Path
 
 from distsgd.runner.config import select
 from distsgd.runner.configuration.resolve import classes_of
-from distsgd.runner.configuration.typed import key_of
 from distsgd.runner.identity import UNKNOWN
+from distsgd.runner.plan.planned_run import PlannedRun
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.metrics import duration
 from distsgd.runner.runs.run import Run
-from distsgd.runner.schema import Cell, Config
+from distsgd.runner.schema import Config
 from distsgd.runner.tuning.grid import Grid, nearest_on_grid
-from distsgd.runner.tuning.lines import Line
 from distsgd.runner.tuning.outcomes import COST_KEYS, DIVERGED, Criterion, Outcome, best_of, mean_of
 
 
 class Search:
     """The state of the search for one combination of settings. `cells` are its final runs, at a provisional rate."""
 
-    def __init__(self, cells: list[Cell]) -> None:
+    def __init__(self, cells: list[PlannedRun]) -> None:
         self.cells = cells
-        self.config, self.words = cells[0]
+        self.config, self.settings = cells[0]
         settings = self.config.tuning
         self.key = str(settings.key)
         self.seeds = [self.config.seed] if settings.seeds == "same" else [*settings.seeds]
@@ -52,23 +52,23 @@ class Search:
         """The criterion's value at each rate that was tried."""
         return {rate: self.criterion.value(outcome) for rate, outcome in self.outcomes.items()}
 
-    def trials(self) -> list[Line]:
+    def trials(self) -> list[Request]:
         """Return the command lines of this round."""
         config = self.config
-        words = [f"tuning.key={self.key}", "tuning.trial=true", "evaluation.stop_diverged=true", "save_model=false"]
+        values: dict[str, object] = {"tuning.key": self.key, "tuning.trial": "true"}
+        values |= {"evaluation.stop_diverged": "true", "save_model": "false"}
         if not config.tuning.wait:
-            words.append("tuning.wait=false")
+            values["tuning.wait"] = "false"
         if not config.is_analytic:
-            words.append(f"evaluation.validation={config.tuning.validation}")
+            values["evaluation.validation"] = config.tuning.validation
         if config.evaluated_model != "workers":  # nobody reads the scores of the workers' own models
-            words.append("evaluation.own=end")
+            values["evaluation.own"] = "end"
         if self.criterion.by in COST_KEYS:
-            words.append(f"evaluation.stop_at={self.criterion.target}")
+            values["evaluation.stop_at"] = self.criterion.target
         elif config.evaluation.stop_at is not None:  # or all good rates would end with the same score
-            words.append("evaluation.stop_at=null")
-        kept = [word for word in self.words if not key_of(word).startswith("tuning.")]
-        pairs = ((rate, seed) for rate in self.rates for seed in self.seeds)
-        return [_with(kept, [*words, f"{self.key}={rate}", f"seed={seed}"]) for rate, seed in pairs]
+            values["evaluation.stop_at"] = "null"
+        line = self.settings.keeping(lambda each: each.group != "tuning").with_values(values)
+        return [line.with_values({self.key: rate, "seed": seed}) for rate in self.rates for seed in self.seeds]
 
     def record(self, runs: Sequence[Run]) -> None:
         """Take the runs of `trials` in the same order, and go on. Each has finished, or its method has raised."""
@@ -80,9 +80,9 @@ class Search:
             self.outcomes[rate] = DIVERGED if errors else mean_of([*map(self.criterion.of, own)])
         self.rates = next(self._rounds, [])
 
-    def final(self, words: Line) -> Line:
+    def final(self, settings: Request) -> Request:
         """Return the command line of a final run."""
-        return _with(words, [f"{self.key}={self.best}", f"tuning.key={self.key}"])
+        return settings.with_values({self.key: self.best, "tuning.key": self.key})
 
     @property
     def label(self) -> str:
@@ -128,19 +128,14 @@ class Search:
         return f"{self.label.removesuffix(' (%)')} {value:.4g}{' %' if self.criterion.by == 'top1' else ''}"
 
 
-def searches_of(cells: Iterable[Cell]) -> list[Search]:
+def searches_of(cells: Iterable[PlannedRun]) -> list[Search]:
     """Return one search for each set of runs that differ only in their seeds."""
-    groups: dict[Path, list[Cell]] = {}
+    groups: dict[Path, list[PlannedRun]] = {}
     for cell in cells:
-        groups.setdefault(_combination(cell[0]), []).append(cell)
+        groups.setdefault(_combination(cell.config), []).append(cell)
     return [*map(Search, groups.values())]
 
 
 def _combination(config: Config) -> Path:
     any_seed = {"seed": 0, "split_fingerprint": UNKNOWN}  # a split may depend on the seed
     return run_folder(config if config.tuning.seeds == "same" else config | any_seed)
-
-
-def _with(words: Line, changes: Line) -> Line:
-    changed = {*map(key_of, changes)}
-    return [*(word for word in words if key_of(word) not in changed), *changes]

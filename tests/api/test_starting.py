@@ -196,3 +196,10 @@ def test_a_slurm_job_is_returned_when_it_is_queued_and_can_be_waited_for(tmp_pat
     slurm.say("squeue", "1|TIMEOUT|TimeLimit|n1|0:00")
     with pytest.raises(distsgd.RunFailedError, match="interrupted"):
         run.wait()
+
+
+def test_a_sweep_makes_a_search_and_its_seeds(tmp_path):
+    settings = {"problem": "quadratic", "launcher": "simulated", "nodes": 2, "steps": 20, "results_dir": tmp_path}
+    runs = distsgd.sweep(["allreduce", "sgp"], seed=range(2), lr="tune", tuning={"most_rates": 3}, **settings)
+    assert [run.state for run in runs] == ["finished"] * 4
+    assert {str(run.folder) for run in runs} == {*distsgd.runs(results_dir=tmp_path)["folder"]}

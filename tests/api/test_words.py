@@ -7,6 +7,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
+from harness import composed_parts
 from hydra.core.override_parser.overrides_parser import OverridesParser
 from hypothesis import given
 from hypothesis import strategies as st
@@ -16,14 +17,15 @@ from refusals import refused
 import distsgd
 from distsgd.algorithms.sgp import SGP
 from distsgd.api import launcher
-from distsgd.api.caller import Request
-from distsgd.api.words import words_of
-from distsgd.runner import main
-from distsgd.runner.configuration import typed
+from distsgd.runner.plan.plan import compose_parts
+from distsgd.runner.request import typed
+from distsgd.runner.request.from_python import request_of, words_of
 
 
 def composed(settings):
-    [[(config, _)]] = launcher.parse(Request(words_of(settings.items()), [], 0)).composed
+    request = request_of(words_of(settings.items()))
+    launcher._refuse_many_runs(request)
+    [[(config, _)]] = compose_parts(request, [])
     return config
 
 
@@ -59,7 +61,7 @@ SAME = {
 
 @pytest.mark.parametrize("line", SAME)
 def test_settings_compose_like_the_command_line(line):
-    [[(expected, _)]] = main.parse(line.split()).composed
+    [[(expected, _)]] = composed_parts(line.split())
     assert composed(SAME[line]) == expected
 
 
@@ -82,8 +84,8 @@ def test_text_stays_text_and_leaves_the_next_setting_alone(text):
 @pytest.mark.parametrize(
     ("settings", "key", "mentions"),
     [
-        ({"seed": range(3)}, "seed", "loop"),
-        ({"algorithm": ["sgp", "diloco"]}, "algorithm", "loop"),
+        ({"seed": range(3)}, "seed", "distsgd.sweep"),
+        ({"algorithm": ["sgp", "diloco"]}, "algorithm", "distsgd.sweep"),
         ({"lr": 0.1, "optimizer": {"lr": 0.2}}, "optimizer.lr", "more than once"),
         ({"model": lambda: None}, "model", "lambda"),
         ({"model": type("Net", (), {"__module__": "__main__"})}, "model", "%%writefile"),

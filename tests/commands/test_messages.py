@@ -11,9 +11,9 @@ import shlex
 from pathlib import Path
 
 import pytest
+from harness import planned_runs
 
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.main import parse, plan
 
 EXPECTED = Path(__file__).with_name("expected_messages.txt")
 PROMPT = "$ run-experiment "
@@ -21,7 +21,7 @@ PROMPT = "$ run-experiment "
 
 def message(line: str) -> str:
     with pytest.raises(ConfigError) as caught:
-        plan(parse([*shlex.split(line), "dry_run=true"]))
+        planned_runs([*shlex.split(line), "dry_run=true"])
     text = str(caught.value).replace(str(Path.cwd()), ".")
     return re.sub(r"known: [\w/, ]*\w", "known: ...", text)  # adding an option must not change the file
 

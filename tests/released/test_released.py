@@ -16,8 +16,9 @@ from typed import REPORTS, RUNS, said
 
 from distsgd.runner import experiments
 from distsgd.runner import main as run_experiment
-from distsgd.runner.configuration.compose import compose_all
 from distsgd.runner.configuration.resolve import resolve
+from distsgd.runner.request.compose import compose_all
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs.folder import RunFolder, run_folder
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
@@ -71,7 +72,7 @@ def test_every_run_lies_where_it_lay(record: dict[str, Any]) -> None:
     assert len(record["lines"]) > 90
     moved = []
     lines = [[*line, *(DEFAULTS[word] for word in line if word in DEFAULTS)] for line in record["lines"]]
-    for line, before, cells in zip(lines, record["where"], compose_all(lines), strict=True):
+    for line, before, cells in zip(lines, record["where"], compose_all([*map(Request.of, lines)]), strict=True):
         for was, (config, _) in zip(before, cells, strict=True):
             now = str(run_folder(resolve(config)))
             corrected = now.startswith(f"{was}-") and config.get("corrections")

@@ -13,11 +13,12 @@ from torch import nn
 
 from distsgd import models
 from distsgd.core.layers import Layer
-from distsgd.runner.configuration.compose import compose
+from distsgd.runner.commands.announcements import announcements
 from distsgd.runner.layered import ProductsInFloat32
-from distsgd.runner.main import announcements
 from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.problem import Problem
+from distsgd.runner.request.compose import compose
+from distsgd.runner.request.request import Request
 from distsgd.runner.schedules import Span
 
 SPAN = Span(1, 10, 1.0)
@@ -115,7 +116,7 @@ def test_gpt_brings_its_optimiser_along(tmp_path: Path) -> None:
         "# @package _global_\ndefaults:\n  - override /optimizer: sgd\n  - override /model: gpt\n"
     )
     typed = ["experiment=mine", "dataset=shakespeare", f"--config-dir={tmp_path}"]
-    [(config, _)] = compose(typed)
+    [(config, _)] = compose(Request.of(typed))
     assert config["choices"]["optimizer"] == "sgd"
 
 

@@ -22,7 +22,7 @@ from distsgd.runner.commands.report import TITLES
 from distsgd.runner.experiments import app
 from distsgd.runner.report import maps
 from distsgd.runner.report.published import rows
-from distsgd.runner.studies import catalogue
+from distsgd.runner.request import catalogue
 from distsgd.runner.studies.presentation import figures_of
 from distsgd.runner.studies.study_runs import cells_of, found
 

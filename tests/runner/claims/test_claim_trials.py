@@ -15,7 +15,7 @@ from distsgd.runner.claims.paired import FIRST_SEED
 from distsgd.runner.claims.register import evidence_of, judge
 from distsgd.runner.claims.systems import PAPER
 from distsgd.runner.report.curves import mean_height
-from distsgd.runner.studies import catalogue
+from distsgd.runner.request import catalogue
 
 ROOT = Path(__file__).parents[3]
 SHOWCASE = ROOT / "results/showcase"
@@ -39,8 +39,8 @@ def test_a_quarter_is_the_mean_of_the_curve_between_its_ends(heights):
 def test_a_trial_has_its_own_learning_rates(paper):
     rates = catalogue.tuned(paper)["trial_virtual"]
     for command in catalogue.load(f"{paper}/trial").commands("virtual"):
-        [rate] = [rate for words, rate in rates.items() if {*words.split()} <= {*command}]
-        assert command[-1] == f"optimizer.reference_lr={rate:g}"
+        [rate] = [rate for words, rate in rates.items() if {*words.split()} <= {*command.words}]
+        assert command.words[-1] == f"optimizer.reference_lr={rate:g}"
 
 
 @pytest.mark.slow

@@ -29,12 +29,13 @@ from distsgd.runner.claims.checks import CHECKS
 from distsgd.runner.claims.evidence import SEEDS, Evidence, Values, by_seed
 from distsgd.runner.claims.register import Judged, judge, published
 from distsgd.runner.config import conf_dir
-from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.errors import MissingRunsError
 from distsgd.runner.experiments import app
+from distsgd.runner.request import catalogue
+from distsgd.runner.request.compose import compose
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs.run import Run
-from distsgd.runner.studies import catalogue
 
 ROOT = Path(__file__).parents[3]
 SHOWCASE = ROOT / "results/showcase"
@@ -120,8 +121,8 @@ def test_labels_and_scaled_gradient_times_agree_with_the_cost_presets() -> None:
         assert f"cost={cost} takes {label}" in COSTS_NOTE
     for study in catalogue.of_paper("gossip"):
         for line in study.whole_lines("virtual"):
-            typed = dict(word.split("=", 1) for word in line)
-            if "problem=none" not in line:
+            typed = {each.key: each.value for each in line}
+            if line.get("problem") != "none":
                 expected = seconds(typed.get("cost", SYSTEM_OF_2019)) * int(typed["batch_size"]) / 32
                 assert float(typed["cost.seconds_per_gradient"]) == pytest.approx(expected)
 
@@ -426,7 +427,7 @@ def test_a_run_that_diverged_is_not_left_out_in_silence(loss: float | None, tmp_
 
 
 def test_settings_without_effect_make_no_two_kinds_of_runs(tmp_path: Path) -> None:
-    [(config, _)] = compose(["experiment=sgp/virtual", "algorithm=sgp", "problem=none", "gpus_per_node=8"])
+    [(config, _)] = compose(Request.of(["experiment=sgp/virtual", "algorithm=sgp", "problem=none", "gpus_per_node=8"]))
     same = {key: value for key, value in resolve(config).items() if key != "seed"}
     older = {
         **same,

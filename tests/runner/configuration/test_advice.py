@@ -11,6 +11,7 @@ from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.advice import warnings
 from distsgd.runner.identity import ledger, method_name
 from distsgd.runner.main import _main
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs.archives import COME_ALONG
 from distsgd.runner.runs.finding import finished
 
@@ -84,6 +85,6 @@ def test_a_sweep_prints_each_warning_once(capsys):
 def test_a_method_with_one_worker_on_several_gpus_says_so(line, is_alone):
     config = configure("launcher=simulated", "nodes=1", "gpus_per_node=4", *line.split())
     assert any("add algorithm.worker=gpu" in each for each in announcements.announcements([config])) == is_alone
-    assert any("nodes=4 gpus_per_node=1" in each for each in announcements.warnings([config], True)) == (
-        config.nodes == 1
-    )
+    assert any(
+        "nodes=4 gpus_per_node=1" in each for each in announcements.warnings([config], Request(baseline=True))
+    ) == (config.nodes == 1)

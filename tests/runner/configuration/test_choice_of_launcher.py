@@ -6,8 +6,9 @@ import pytest
 from harness import configure
 from refusals import refused
 
-from distsgd.runner.configuration.compose import compose
 from distsgd.runner.identity import identity
+from distsgd.runner.request.compose import compose
+from distsgd.runner.request.request import Request
 from distsgd.runner.schema import Config
 
 
@@ -24,7 +25,7 @@ def test_without_a_slurm_it_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_what_auto_is(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def chosen(*arguments: str) -> Config:
-        [(config, _)] = compose(["launcher=auto", *arguments])
+        [(config, _)] = compose(Request.of(["launcher=auto", *arguments]))
         launcher: Config = config["launcher"]
         return launcher
 

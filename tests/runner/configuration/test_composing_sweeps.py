@@ -9,12 +9,12 @@ from hydra.core.global_hydra import GlobalHydra
 from hydra.types import RunMode
 
 from distsgd.runner.config import conf_dir
-from distsgd.runner.configuration import sweeps
-from distsgd.runner.configuration.compose import _compose_as_hydra, _hydra_set_up, compose, compose_all
 from distsgd.runner.configuration.factories import make_algorithm
-from distsgd.runner.configuration.fitting import uses_graph
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.studies import catalogue
+from distsgd.runner.request import catalogue, sweeps
+from distsgd.runner.request.compose import _compose_as_hydra, _hydra_set_up, compose, compose_all
+from distsgd.runner.request.fitting import uses_graph
+from distsgd.runner.request.request import Request
 
 SWEEPS = [  # overrides, separated by two spaces
     "algorithm=sgp,easgd  seed=0,1  optimizer.lr=0.1",
@@ -33,7 +33,7 @@ REFUSED = ["seed=0,x", "nodes=2  nodez=1,2", "model.hiden=1,2", "optimizer.lr=1,
 
 def composed(typed: str) -> list[object] | str:
     try:
-        return [*compose(["-m", *typed.split("  ")])]
+        return [*compose(Request.of(["-m", *typed.split("  ")]))]
     except ConfigError as error:
         return str(error)
 
@@ -43,7 +43,7 @@ def composed(typed: str) -> list[object] | str:
 def test_a_cell_is_what_it_would_be_alone(typed: str, monkeypatch: pytest.MonkeyPatch) -> None:
     quickly = composed(typed)
     monkeypatch.setattr(sweeps.Composer, "_is_plain", lambda *_: False)
-    monkeypatch.setattr("distsgd.runner.configuration.compose._COMPOSERS", {})
+    monkeypatch.setattr("distsgd.runner.request.compose._COMPOSERS", {})
     assert quickly == composed(typed)
     assert isinstance(quickly, list) == (typed in SWEEPS)
 
@@ -55,23 +55,23 @@ def test_a_line_of_a_study_is_what_hydra_makes_of_each_cell(study: str) -> None:
     cells = [cell for line in compose_all(lines) for cell in line]
     assert len(cells) >= len(lines)
     for cell in cells[:: len(cells) // 6 or 1]:
-        assert _compose_as_hydra(cell[1]) == [cell]
+        assert _compose_as_hydra(cell.settings) == [cell]
 
 
 def test_hydra_does_not_silence_warnings(caplog: pytest.LogCaptureFixture) -> None:
     log = logging.getLogger("distsgd")
-    _compose_as_hydra(["nodes=2"])
+    _compose_as_hydra(Request.of(["nodes=2"]))
     log.warning("worker 1 left")
     assert caplog.messages == ["worker 1 left"]
 
 
 def test_a_line_that_cannot_be_composed_is_named() -> None:
     with pytest.raises(ConfigError, match="nodez"):
-        compose_all([["-m", "nodes=2"], ["-m", "nodez=2"]])
+        compose_all([Request.of(["-m", "nodes=2"]), Request.of(["-m", "nodez=2"])])
 
 
 def test_the_default_optimizer_of_one_model_does_not_reach_the_next() -> None:
-    cells = compose(["-m", "model=gpt,mlp", "algorithm=diloco,muloco,sgp"])
+    cells = compose(Request.of(["-m", "model=gpt,mlp", "algorithm=diloco,muloco,sgp"]))
     optimizers = [config.choices["optimizer"] for config, _ in cells]
     assert optimizers == ["adamw_matrices", "inner_muon", "adamw_matrices", "inner_adamw", "inner_muon", "sgd"]
 
@@ -96,7 +96,7 @@ def described(node: Any) -> object:
     ],
 )
 def test_built_in_files_are_merged_as_hydra_merges_them(line: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    with _hydra_set_up([]), initialize_config_dir(version_base="1.3", config_dir=str(conf_dir())):
+    with _hydra_set_up(Request.of([])), initialize_config_dir(version_base="1.3", config_dir=str(conf_dir())):
         loader = GlobalHydra.instance().config_loader()
         with monkeypatch.context() as patch:
             patch.setattr(loader, "load_configuration", None)
@@ -107,5 +107,5 @@ def test_built_in_files_are_merged_as_hydra_merges_them(line: str, monkeypatch: 
 
 
 def test_built_in_methods_bring_a_topology_if_they_need_one():
-    for config, _ in compose(["-m", "algorithm=glob(*)"]):
+    for config, _ in compose(Request.of(["-m", "algorithm=glob(*)"])):
         assert uses_graph(config) == (make_algorithm(config).topology != "none"), config.choices["algorithm"]

@@ -10,15 +10,14 @@ from refusals import refused
 from distsgd.core.conf.declarations import declared
 from distsgd.core.conf.yaml_files import read_yaml
 from distsgd.runner.config import conf_dir, select
-from distsgd.runner.configuration.compose import compose
-from distsgd.runner.configuration.short_names import in_full
-from distsgd.runner.configuration.typed import settings
 from distsgd.runner.errors import ConfigError
+from distsgd.runner.request.compose import compose
+from distsgd.runner.request.parsing import parse_settings
 from distsgd.runner.schema import Node
 
 
 def methods(typed: str) -> list[Node]:
-    return [config["algorithm"] for config, _ in compose(in_full(settings(typed.split()), lambda words: [words]))]
+    return [config["algorithm"] for config, _ in compose(parse_settings(typed.split()))]
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ import math
 import numpy as np
 import pytest
 import torch
-from harness import configure
+from harness import composed_parts, configure, planned_runs
 from hypothesis import given
 from hypothesis import strategies as st
 from refusals import refused
@@ -13,9 +13,10 @@ from refusals import refused
 from distsgd.algorithms import topologies, topology
 from distsgd.core.conf.graphs import make_topology
 from distsgd.core.graphs.objects import links_in
-from distsgd.runner import main
-from distsgd.runner.configuration import sweeps
+from distsgd.runner.commands.running import launch, prepare
 from distsgd.runner.errors import ConfigError
+from distsgd.runner.request import sweeps
+from distsgd.runner.request.parsing import parse
 
 BUILT_IN = [
     *((name, {}) for name in ("one_peer_exponential", "static_exponential", "bipartite_exponential", "complete")),
@@ -39,7 +40,7 @@ BUILT_IN = [
 )
 def test_a_huge_sweep(line):
     with pytest.raises(ConfigError, match="a command can have 50,000"):
-        main.parse(["-m", *line.split()])
+        composed_parts(["-m", *line.split()])
 
 
 @pytest.mark.parametrize("values", ["range(3)", "range(1,8,3)", "range(5,1,-2)", "range(0.25,2,0.5)", "1,2", "7"])
@@ -49,11 +50,11 @@ def test_a_sweep_is_counted_exactly(values):
 
 
 def test_a_huge_search():
-    command = main.parse(
+    request = parse(
         ["problem=quadratic", "launcher=simulated", "lr=tune", "tuning.most_rates=1000000000", "dry_run=true"]
     )
     with refused("tuning"):
-        main.tune_and_run(command, main.plan(command))
+        launch(prepare(request))
 
 
 @pytest.mark.parametrize(
@@ -67,7 +68,7 @@ def test_a_huge_search():
 )
 def test_too_many_workers(line, key):
     with refused(key):
-        main.plan(main.parse([*line.split(), "dry_run=true"]))
+        planned_runs([*line.split(), "dry_run=true"])
 
 
 @pytest.mark.parametrize(("name", "options"), BUILT_IN)

@@ -1,14 +1,13 @@
 """Whatever decides a run's times makes another run, and runs that were stored without such a record are still found."""
 
 import pytest
-from harness import configure
+from harness import configure, planned_runs
 from refusals import refused
 
-from distsgd.runner import main
 from distsgd.runner.configuration import measured_with, run_variables
-from distsgd.runner.configuration.typed import settings
 from distsgd.runner.identity import identity, provenance
 from distsgd.runner.launchers.planned_runs import beginning, open_folder
+from distsgd.runner.request.typed import settings
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.siblings import Siblings
 from distsgd.runner.schema import Config
@@ -66,7 +65,7 @@ def test_machines_may_name_their_own_interfaces():
 
 
 def test_a_sweep_over_a_variable_has_a_run_for_each_value():
-    assert len(main.plan(main.parse(["-m", *SLURM, "launcher.variables.NCCL_IB_DISABLE=0,1"]))) == 2
+    assert len(planned_runs(["-m", *SLURM, "launcher.variables.NCCL_IB_DISABLE=0,1"])) == 2
 
 
 def test_the_new_run_names_the_difference(tmp_path):
@@ -98,4 +97,4 @@ def test_a_run_is_not_resubmitted_from_a_shell_with_other_variables(tmp_path, mo
 )
 def test_a_sweep_whose_values_give_the_same_run_is_refused(word):
     with refused(*word.split("=")):
-        main.plan(main.parse(["-m", *SLURM, word]))
+        planned_runs(["-m", *SLURM, word])

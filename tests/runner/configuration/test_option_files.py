@@ -8,15 +8,15 @@ import pytest
 from refusals import refused
 
 from distsgd.core.conf import yaml_files
-from distsgd.runner.configuration import option_files
-from distsgd.runner.configuration.compose import compose
-from distsgd.runner.studies import catalogue
+from distsgd.runner.request import catalogue, option_files
+from distsgd.runner.request.compose import compose
+from distsgd.runner.request.request import Request
 
 VIRTUAL = ("launcher=simulated", "nodes=4")
 
 
 def composed(folder: Path, *typed: str) -> dict[str, Any]:
-    [(config, _)] = compose([*VIRTUAL, *typed, "--config-dir", str(folder)])
+    [(config, _)] = compose(Request.of([*VIRTUAL, *typed, "--config-dir", str(folder)]))
     return config
 
 
@@ -42,7 +42,7 @@ SAVED = {
 @pytest.mark.parametrize("how", SAVED)
 def test_a_preset_as_it_may_be_saved(how: str, tmp_path: Path) -> None:
     write(tmp_path, "experiment/mine.yaml", SAVED[how])
-    [(config, _)] = compose(["experiment=mine", "--config-dir", str(tmp_path)])
+    [(config, _)] = compose(Request.of(["experiment=mine", "--config-dir", str(tmp_path)]))
     assert (config["nodes"], config["optimizer"]["lr"]) == (3, 0.01)
 
 

@@ -3,12 +3,12 @@
 from dataclasses import dataclass
 
 import pytest
+from harness import composed_parts
 from refusals import refused
 
 from distsgd.algorithms.allreduce import AllReduce
-from distsgd.runner.configuration import fitting, own_code
 from distsgd.runner.configuration.resolve import resolve
-from distsgd.runner.main import parse
+from distsgd.runner.request import fitting, own_code
 from distsgd.runner.runs.folder import run_folder
 
 
@@ -22,7 +22,7 @@ class Mine(AllReduce):
 
 
 def cells(line):
-    return parse([*line.replace("MINE", __name__).split(), "dry_run=true"]).composed[0]
+    return composed_parts([*line.replace("MINE", __name__).split(), "dry_run=true"])[0]
 
 
 @pytest.mark.parametrize("group", own_code.GROUPS.split("|"))

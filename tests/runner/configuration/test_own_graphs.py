@@ -8,12 +8,12 @@ from pathlib import Path
 import networkx as nx
 import pytest
 import torch
+from harness import composed_parts, planned_runs
 from refusals import refused
 
 import distsgd
 from distsgd.algorithms import topologies
 from distsgd.core.conf.graphs import make_schedule
-from distsgd.runner import main
 from distsgd.runner.configuration import provenance
 from distsgd.runner.data.files import notes
 from distsgd.runner.errors import RunFailedError
@@ -68,11 +68,11 @@ def _in_a_users_folder(tmp_path, monkeypatch):
 
 
 def cells(*words):
-    return main.parse(["-m", *SMALL, *words]).composed[0]
+    return composed_parts(["-m", *SMALL, *words])[0]
 
 
 def planned(*words):
-    return [config for config, _ in main.plan(main.parse(["-m", *SMALL, *words]))]
+    return [config for config, _ in planned_runs(["-m", *SMALL, *words])]
 
 
 def finish(config):

@@ -5,18 +5,17 @@ import subprocess
 from dataclasses import dataclass
 
 import pytest
-from harness import configure
+from harness import composed_parts, configure
 from refusals import refused
 
 from distsgd.algorithms.allreduce import AllReduce
 from distsgd.core.conf.options import read_option
-from distsgd.runner import main
 from distsgd.runner.configuration.slurm_settings import parameters
-from distsgd.runner.configuration.typed import settings
 from distsgd.runner.data.files import notes
 from distsgd.runner.identity import identity
 from distsgd.runner.launchers.planned_runs import beginning, open_folder
 from distsgd.runner.launchers.slurm_environment import fresh
+from distsgd.runner.request.typed import settings
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.siblings import Siblings
 
@@ -159,7 +158,7 @@ def test_a_sites_default_memory_gives_way(monkeypatch):
 @pytest.mark.parametrize("name", ["trial", "sgp", "sgp_scaling", "sgp/mine", "sgp/scaling", "sgp/tuned", "demo"])
 def test_an_own_preset_wins(write, name):
     write(f"experiment/{name}", PRESET + "epochs: 3")
-    [[(config, _)]] = main.parse([f"experiment={name}"]).composed
+    [[(config, _)]] = composed_parts([f"experiment={name}"])
     assert config.epochs == 3
 
 

@@ -11,11 +11,12 @@ from harness import configure
 from refusals import refused
 
 from distsgd.runner.config import scaled_lr
-from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.factories import make_algorithm, make_model, make_sampler, make_span
 from distsgd.runner.configuration.launcher_rules import local_ranks
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.data import load
+from distsgd.runner.request.compose import compose
+from distsgd.runner.request.request import Request
 
 
 def typed(value: object) -> str:
@@ -166,7 +167,7 @@ def test_without_gpus_auto_is_gloo_on_cpus():
 
 
 def test_the_learning_rate_can_be_scaled_before_resolving():
-    [(composed, _)] = compose(["nodes=4", "gpus_per_node=1", "batch_size=128"])
+    [(composed, _)] = compose(Request.of(["nodes=4", "gpus_per_node=1", "batch_size=128"]))
     assert scaled_lr(composed) == pytest.approx(0.2)
 
 

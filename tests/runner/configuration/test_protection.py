@@ -11,9 +11,9 @@ from distsgd import InMemory
 from distsgd.core.conf import secrets
 from distsgd.runner import data
 from distsgd.runner.config import freeze
-from distsgd.runner.configuration.typed import settings
 from distsgd.runner.identity import identity
 from distsgd.runner.identity import settings as changed_settings
+from distsgd.runner.request.typed import settings
 
 VALUE = "made-up-0123456789abcdef"
 MACHINES = ("launcher=local", "nodes=2", "launcher.rendezvous=127.0.0.1:29500")

@@ -2,8 +2,10 @@
 
 import pytest
 
-from distsgd.runner.configuration.short_names import in_full
 from distsgd.runner.errors import ConfigError
+from distsgd.runner.request.parsing import parse
+from distsgd.runner.request.request import Request
+from distsgd.runner.request.short_names import in_full
 
 MEANT = {
     "lr=0.1": "optimizer.lr=0.1",
@@ -25,7 +27,7 @@ UNCLEAR = {
 
 
 def whole(typed: str) -> str:
-    return " ".join(in_full(typed.split(), lambda words: [words]))
+    return " ".join(in_full(Request.of(typed.split())).words)
 
 
 @pytest.mark.parametrize("typed", MEANT)
@@ -39,3 +41,8 @@ def test_otherwise_what_to_type_is_told(typed: str) -> None:
         whole(typed)
     for words in UNCLEAR[typed]:
         assert words in str(refusal.value)
+
+
+def test_an_argument_of_a_users_class_has_a_short_name():
+    own = "algorithm=distsgd.algorithms.sgp:SGP"
+    assert parse([own, "overlap=1"]) == parse([own, "algorithm.overlap=1"])

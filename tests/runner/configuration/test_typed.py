@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from distsgd.runner.configuration.typed import settings, without_folders
 from distsgd.runner.errors import ConfigError
+from distsgd.runner.request.request import Request, Setting
+from distsgd.runner.request.typed import settings
 
 SAME = {  # however it is typed -> what it means
     "nodes=4": ["nodes=4"],
@@ -83,7 +84,7 @@ def test_what_has_no_effect_names_what_has(typed: str, instead: str) -> None:
 
 def test_folders_of_options_are_told_from_the_rest() -> None:
     words = ["--config-dir", "a", "nodes=2", "-cd=b", "--config-dir=c"]
-    assert without_folders(words) == (["nodes=2"], [Path("a"), Path("b"), Path("c")])
+    assert Request.of(words) == Request((Setting("nodes", "2"),), (Path("a"), Path("b"), Path("c")))
 
 
 def test_an_option_has_the_capitals_of_its_file(tmp_path: Path) -> None:

@@ -9,9 +9,10 @@ from refusals import refused
 
 from distsgd.runner.commands.plan import quantity
 from distsgd.runner.config import select
-from distsgd.runner.configuration.compose import compose
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.main import _main
+from distsgd.runner.request.compose import compose
+from distsgd.runner.request.request import Request
 
 
 @pytest.mark.parametrize(
@@ -44,7 +45,10 @@ def test_counts_take_the_suffixes_of_plan(key: str) -> None:
     counts = {"1k": 1000, "4.1M": 4_100_000, "2B": 2_000_000_000}
     assert {text: quantity(text, "--steps", "1k") for text in counts} == counts
     short, full = (
-        [config for config, _ in compose(["-m", "algorithm=local_sgd", f"{key}={','.join(map(str, values))}"])]
+        [
+            config
+            for config, _ in compose(Request.of(["-m", "algorithm=local_sgd", f"{key}={','.join(map(str, values))}"]))
+        ]
         for values in (counts, counts.values())
     )
     assert short == full
@@ -54,11 +58,11 @@ def test_counts_take_the_suffixes_of_plan(key: str) -> None:
 @pytest.mark.parametrize("typed", ["steps=1x", "steps=1.0005k", "checkpoint_every=true", "batch_size=8k"])
 def test_other_values_are_refused_with_their_key(typed: str) -> None:
     with refused(typed.partition("=")[0], mentions="whole number"):
-        compose([typed])
+        compose(Request.of([typed]))
 
 
 def test_names_and_settings_of_own_code_stay_text() -> None:
-    [(config, _)] = compose(["results_dir=10M", "model._target_=mine.Net", "++model.tokens=7B"])
+    [(config, _)] = compose(Request.of(["results_dir=10M", "model._target_=mine.Net", "++model.tokens=7B"]))
     assert (config["results_dir"], config["model"]["tokens"]) == ("10M", "7B")
 
 
@@ -67,7 +71,7 @@ def test_a_preset_may_quote_numbers_and_use_suffixes(tmp_path: Path) -> None:
     (tmp_path / "experiment/mine.yaml").write_text(
         '# @package _global_\ntokens: 10M\nrecord_every: "5"\nevaluation:\n  every: "2"\n  batch_size: "50"\n'
     )
-    [(config, _)] = compose(["experiment=mine", f"--config-dir={tmp_path}"])
+    [(config, _)] = compose(Request.of(["experiment=mine", f"--config-dir={tmp_path}"]))
     expected = {"tokens": 10_000_000, "record_every": 5, "evaluation.every": 2, "evaluation.batch_size": 50}
     assert {key: select(config, key) for key in expected} == expected
 

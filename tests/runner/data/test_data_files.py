@@ -15,11 +15,12 @@ import pytest
 import torch
 from refusals import refused
 
-from distsgd.runner.configuration.compose import compose
 from distsgd.runner.data import load, prepare
 from distsgd.runner.data.cifar import BINARY, PYTHON, cifar10, cifar100
 from distsgd.runner.data.fashion_mnist import FILES, UNPACKED, fashion_mnist
 from distsgd.runner.errors import DataError
+from distsgd.runner.request.compose import compose
+from distsgd.runner.request.request import Request
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 
@@ -116,7 +117,7 @@ def test_the_error_names_the_remedy(tmp_path):
 @pytest.mark.parametrize("name", ["fashion_mnist", "cifar10", "cifar100", "imagenet", "digits", "synthetic"])
 def test_a_rank_takes_every_option_of_a_data_set(name, tmp_path):
     root = () if name in ("digits", "synthetic") else (f"dataset.root={tmp_path}",)
-    [(config, _)] = compose([f"dataset={name}", *root])
+    [(config, _)] = compose(Request.of([f"dataset={name}", *root]))
     if root:
         with refused("dataset.root", tmp_path):
             load(config["dataset"])

@@ -8,14 +8,14 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
-from harness import SMALL, configure, run, simulated_run
+from harness import SMALL, configure, planned_runs, run, simulated_run
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from refusals import refused
 from typer.testing import CliRunner
 
 from distsgd.algorithms.dpsgd import DPSGD
-from distsgd.runner import data, experiments, main
+from distsgd.runner import data, experiments
 from distsgd.runner.configuration import data_fingerprint
 from distsgd.runner.configuration.factories import make_sampler
 from distsgd.runner.data.files import notes
@@ -144,7 +144,7 @@ class Reads(DPSGD):
 
 
 def planned(line):
-    return main.plan(main.parse(f"-m launcher=simulated nodes=2 dry_run=true {line}".split()))
+    return planned_runs(f"-m launcher=simulated nodes=2 dry_run=true {line}".split())
 
 
 def test_an_edited_split_gives_a_new_run_and_fails_the_one_that_waits(tmp_path, monkeypatch):

@@ -21,6 +21,8 @@ from distsgd.runner.identity import identity
 from distsgd.runner.launchers import diagnosis, jobs, queue
 from distsgd.runner.launchers import slurm as launcher
 from distsgd.runner.launchers.slurm_environment import AGAIN, UNNEEDED
+from distsgd.runner.plan.planned_run import PlannedRun
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs.folder import RunFolder, run_folder
 
 ONE_JOB = ("launcher=slurm", "algorithm=local_sgd", "failures.collective=continue", "nodes=3", "gpus_per_node=1")
@@ -38,7 +40,10 @@ def slurm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeSlurm:
 
 
 def submit(typed: tuple[str, ...] = OWN_JOBS, seeds: int = 1, status: int = 0) -> list[RunFolder]:
-    cells = [(configure(*typed, f"seed={seed}", results_dir="results"), [f"seed={seed}"]) for seed in range(seeds)]
+    cells = [
+        PlannedRun(configure(*typed, f"seed={seed}", results_dir="results"), Request.of([f"seed={seed}"]))
+        for seed in range(seeds)
+    ]
     assert launcher.submit(cells, Console()) == status
     return [RunFolder(run_folder(config)) for config, _ in cells]
 
@@ -86,7 +91,7 @@ def test_only_a_killed_task_is_started_again(tmp_path: Path) -> None:
 
 def test_a_dry_run_shows_one_job_of_one_gpu_per_worker(slurm: FakeSlurm, capsys: pytest.CaptureFixture[str]) -> None:
     more = ("device=cuda", "gpus_per_node=2", "algorithm.worker=gpu", "launcher.array_parallelism=2", "dry_run=true")
-    assert launcher.dry_run([(configure(*OWN_JOBS, *more, results_dir="results"), [])], Console()) == 0
+    assert launcher.dry_run([PlannedRun(configure(*OWN_JOBS, *more, results_dir="results"))], Console()) == 0
     options = {line.removeprefix("#SBATCH --") for line in capsys.readouterr().out.splitlines()}
     assert {"array=0-5%6", "nodes=1", "ntasks-per-node=1", "gpus-per-node=1", "requeue"} <= options
     assert not [*Path().glob("results/runs/*/*")]

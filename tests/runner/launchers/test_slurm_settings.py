@@ -13,12 +13,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 from refusals import refused
 
-from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.configuration.slurm_settings import Settings, minutes, parameters, shape
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.launchers import sbatch, slurm
 from distsgd.runner.launchers.slurm_task import place, port
+from distsgd.runner.plan.planned_run import PlannedRun
+from distsgd.runner.request.compose import compose
+from distsgd.runner.request.request import Request
 from distsgd.runner.schema import Config
 
 HOSTILE = 'it\'s a "b" $(touch c); `touch d` #e &f | g* ~ é ${HOME}'
@@ -30,7 +32,7 @@ def on_slurm(*overrides: str, **more: Any) -> Config:
 
 def script(*overrides: str, jobs: int = 1, **more: Any) -> list[str]:
     """Return the lines of the batch script."""
-    [cell] = slurm._placed([(on_slurm(*overrides, **more), [])])
+    [cell] = slurm._placed([PlannedRun(on_slurm(*overrides, **more))])
     return slurm._request([cell] * jobs, Path("/shared/place"))[0].splitlines()
 
 
@@ -81,7 +83,7 @@ def in_files(folder: Path, *texts: str) -> list[Config]:
     names = [f"site{number}" for number in range(len(texts))]
     for name, text in zip(names, texts, strict=True):
         (folder / f"launcher/{name}.yaml").write_text(f"defaults: [slurm]\n{text}\n")
-    cells = compose(["-m", f"launcher={','.join(names)}", "dry_run=true", "--config-dir", str(folder)])
+    cells = compose(Request.of(["-m", f"launcher={','.join(names)}", "dry_run=true", "--config-dir", str(folder)]))
     return [resolve(config) for config, _ in cells]
 
 
@@ -143,7 +145,7 @@ def test_refused(typed: str) -> None:
 
 @pytest.mark.parametrize("folder", ["a%j", "a\\b", "a\nb", "a\tb", "a\x7f"])
 def test_folders_that_slurm_cannot_write_to_are_refused(folder: str, tmp_path: Path) -> None:
-    [(config, _)] = compose(["launcher=slurm", "dry_run=true"])
+    [(config, _)] = compose(Request.of(["launcher=slurm", "dry_run=true"]))
     config["results_dir"] = str(tmp_path / folder)
     with refused("results_dir", mentions="SLURM"):
         resolve(config)
@@ -279,7 +281,7 @@ def test_each_process_is_the_part_of_one_task(nodes: int, gpus: int, shards: int
 
 
 def cells(*arguments: str) -> list[slurm.Placed]:
-    composed = compose(["launcher=slurm", "dry_run=true", "device=cpu", "model.hidden=[8]", *arguments])
+    composed = compose(Request.of(["launcher=slurm", "dry_run=true", "device=cpu", "model.hidden=[8]", *arguments]))
     return slurm._placed([(resolve(config), overrides) for config, overrides in composed])
 
 
@@ -305,7 +307,7 @@ def test_the_array_and_its_cap() -> None:
 def test_a_hostile_place_reaches_python_as_it_is(tmp_path: Path) -> None:
     """Bash runs the script with a fake srun that records its arguments."""
     place = tmp_path / HOSTILE
-    [cell] = slurm._placed([(on_slurm("launcher.snapshot=true", "launcher.setup=['export A=\"1 2\"']"), [])])
+    [cell] = slurm._placed([PlannedRun(on_slurm("launcher.snapshot=true", "launcher.setup=['export A=\"1 2\"']"))])
     text = slurm._request([cell], place)[0]
     (tmp_path / "bin").mkdir()
     srun = tmp_path / "bin/srun"

@@ -15,6 +15,8 @@ from rich.console import Console
 
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.launchers import slurm as launcher
+from distsgd.runner.plan.planned_run import PlannedRun
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs.files import read_json
 from distsgd.runner.runs.folder import RunFolder
 
@@ -30,7 +32,7 @@ def submit(capsys: pytest.CaptureFixture[str], *overrides: str, seeds: int = 1) 
     """Submit a sweep, and return the exit status and the printed lines."""
     plain = ("launcher=slurm", "nodes=2", "gpus_per_node=1", "device=cpu", "model.hidden=[8]")
     config = configure(*plain, *overrides, results_dir="results")
-    cells = [(copy.deepcopy(config) | {"seed": seed}, [f"seed={seed}"]) for seed in range(seeds)]
+    cells = [PlannedRun(copy.deepcopy(config) | {"seed": seed}, Request.of([f"seed={seed}"])) for seed in range(seeds)]
     return launcher.submit(cells, Console(highlight=False)), capsys.readouterr().out.splitlines()
 
 

@@ -16,7 +16,6 @@ from typer.testing import CliRunner
 
 from distsgd.runner.commands.plan import quantity
 from distsgd.runner.config import conf_dir
-from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.experiments import app
@@ -25,6 +24,8 @@ from distsgd.runner.planning.clock import Asked, has_interval
 from distsgd.runner.planning.measuring import shapes_of_a_gpt
 from distsgd.runner.planning.methods import TIMES_ALONE, on_cluster
 from distsgd.runner.planning.plan import Budget, advice, figure, smallest_interval, table, ways
+from distsgd.runner.request.compose import compose
+from distsgd.runner.request.request import Request
 from distsgd.runner.training.simulation import Simulation
 
 CLUSTER = (
@@ -48,7 +49,7 @@ def test_methods_have_the_settings_of_a_command_line():
     names = ("choco", "slowmo_sgp", "muloco", "k_avg", "decoupled_momentum", "downpour", "two_then_one_peer_sgp")
     assert {*names} <= {path.stem for path in (conf_dir() / "algorithm").glob("*.yaml")}
     typed = [*TIMES_ALONE, *CLUSTER, "problem.train_samples=32000"]
-    for composed, words in compose(["-m", *typed, f"algorithm={','.join(names)}"]):
+    for composed, words in compose(Request.of(["-m", *typed, f"algorithm={','.join(names)}"])):
         config = resolve(composed)
         name = config["choices"]["algorithm"]
         for group in GROUPS:

@@ -8,12 +8,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 from refusals import refused
 
-from distsgd.runner.configuration.compose import compose
-from distsgd.runner.configuration.one_machine import alone, baselines
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import identity
 from distsgd.runner.main import _main
+from distsgd.runner.plan.one_machine import alone, baselines
 from distsgd.runner.report import baseline, frames, tables
+from distsgd.runner.request.compose import compose
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs.finding import find_runs
 
 
@@ -61,7 +62,11 @@ def test_without_a_single_machine_there_is_no_column_and_asking_for_it_says_what
 def test_the_baseline_drops_what_needs_several_machines():
     several = ["algorithm._target_=my.Method", "++algorithm.H=4", "topology=ring", "compression=sign", "nodes=2,4"]
     kept = ["-m", "optimizer.lr=0.1", "cluster=10gbe", "seed=0,1"]
-    assert alone([*several, *kept, "cluster.inter.bandwidth=1e7,1e8"]) == [*kept, "algorithm=allreduce", "nodes=1"]
+    assert alone(Request.of([*several, *kept, "cluster.inter.bandwidth=1e7,1e8"])).words == [
+        *kept,
+        "algorithm=allreduce",
+        "nodes=1",
+    ]
 
 
 @pytest.mark.multiproc
@@ -82,7 +87,7 @@ def test_a_study_refuses_the_flag():
 
 def test_a_typed_learning_rate_stays_with_its_optimiser():
     line = ["algorithm=sasgd", "model=gpt", "optimizer.lr=0.3"]
-    [(config, _)] = baselines(line, compose(line))
+    [(config, _)] = baselines(Request.of(line), compose(Request.of(line)))
     assert (config["choices"]["optimizer"], config["optimizer"]["lr"]) == ("plain_sgd", 0.3)
 
 
@@ -93,7 +98,10 @@ def test_the_baseline_of_a_preset_has_nothing_of_its_method(tmp_path):
         "algorithm: {consensus: 0.1}\ncompression: {kept: 0.2}\n"
     )
     line = ["experiment=mine", "--config-dir", str(tmp_path)]
-    [(config, _)], [(plain, _)] = baselines(line, compose(line)), compose(["nodes=1"])
+    [(config, _)], [(plain, _)] = (
+        baselines(Request.of(line), compose(Request.of(line))),
+        compose(Request.of(["nodes=1"])),
+    )
     assert identity(config) == identity(plain)
 
 

@@ -8,6 +8,7 @@ from itertools import product
 
 import pytest
 from fake_runs import finished
+from harness import planned_runs
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from refusals import refused
@@ -15,16 +16,15 @@ from sweep_runs import write
 from typer.testing import CliRunner
 
 import distsgd
-from distsgd.runner import main
 from distsgd.runner.experiments import app
 from distsgd.runner.report import figures, frames, tables
 from distsgd.runner.report.finishing import whole_caption
 from distsgd.runner.report.formats import FORMATS, latex
 from distsgd.runner.report.labels import Theme
 from distsgd.runner.report.sheets import sheet_of
+from distsgd.runner.request.catalogue import Study
 from distsgd.runner.runs.finding import find_runs
 from distsgd.runner.runs.kept_files import keep
-from distsgd.runner.studies.catalogue import Study
 from distsgd.runner.studies.presentation import figures_of, table_of
 
 GRID = ("--rows", "method", "--columns", "topology")
@@ -154,7 +154,7 @@ def test_unequal_shards_have_a_column_and_do_not_compete(tmp_path, layout):
 def test_a_sweep_with_unequal_shards_is_refused(tmp_path):
     def plan(*words):
         line = ["-m", "algorithm=dpsgd,local_sgd", "sampling=dirichlet", "nodes=2", "launcher=simulated", *words]
-        return main.plan(main.parse([*line, f"results_dir={tmp_path}"]))
+        return planned_runs([*line, f"results_dir={tmp_path}"])
 
     with refused("sampling", "dirichlet", mentions=["2 for dpsgd and 16 for local_sgd", "algorithm.worker=node"]):
         plan()

@@ -25,8 +25,8 @@ from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.experiments import app
 from distsgd.runner.report.published import rows
+from distsgd.runner.request import catalogue
 from distsgd.runner.schema import Config
-from distsgd.runner.studies import catalogue
 from distsgd.runner.studies.deviations import paper_setting
 from distsgd.runner.studies.figure_files import save_figure
 from distsgd.runner.studies.presentation import figures_of, table_of

@@ -13,8 +13,8 @@ from sweep_runs import write
 from distsgd.runner.report import figures
 from distsgd.runner.report.finishing import whole_caption
 from distsgd.runner.report.labels import Labels
+from distsgd.runner.request import catalogue
 from distsgd.runner.runs.finding import find_runs
-from distsgd.runner.studies import catalogue
 from distsgd.runner.studies.presentation import check, figures_of
 
 QUADRATIC = {"problem": "quadratic", "judged_by": "loss", "dataset": None, "model": None, "clock": "virtual"}

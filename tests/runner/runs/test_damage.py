@@ -13,7 +13,8 @@ from harness import configure
 
 from distsgd.runner.errors import UnwritableError
 from distsgd.runner.identity import identity
-from distsgd.runner.launchers.planned_runs import PlannedRun, open_folder
+from distsgd.runner.launchers.planned_runs import LaunchedRun, open_folder
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs import archives, configured
 from distsgd.runner.runs.files import write_output
 from distsgd.runner.runs.finding import find_runs
@@ -32,12 +33,12 @@ DAMAGES = {
 }
 
 
-def made(results: Path, seed: int) -> PlannedRun:
+def made(results: Path, seed: int) -> LaunchedRun:
     line = "problem=quadratic launcher=simulated nodes=2 gpus_per_node=1 steps=50 evaluation.every_steps=10"
     config = configure(*line.split(), f"seed={seed}", results_dir=str(results))
     open_folder(folder := run_folder(config), config, [])
     simulate(config, folder, torch.device("cpu"))
-    return PlannedRun(config, [], "", folder)
+    return LaunchedRun(config, Request(), "", folder)
 
 
 @pytest.mark.parametrize("name", ["summary.json", "evaluations.jsonl", "config.yaml"])

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 import torch
-from harness import configure
+from harness import composed_parts, configure
 from refusals import refused
 from safetensors import safe_open
 from safetensors.torch import load_file
@@ -17,9 +17,10 @@ import distsgd
 from distsgd.core import weights_file
 from distsgd.core.meeting.blobs import write_blob
 from distsgd.core.meeting.folder import Folder
-from distsgd.runner import data, main
+from distsgd.runner import data
 from distsgd.runner.launchers import shipping
-from distsgd.runner.launchers.planned_runs import PlannedRun
+from distsgd.runner.launchers.planned_runs import LaunchedRun
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs import checkpoints, saved_model
 from distsgd.runner.runs.files import write_json
 from distsgd.runner.runs.folder import RunFolder
@@ -101,7 +102,7 @@ def test_only_real_runs_outside_studies_save_unless_it_is_typed(tmp_path):
     assert configure("launcher=local").save_model is True
     assert configure("launcher=simulated").save_model is False
     for typed, saves in (([], False), (["save_model=true"], True)):
-        [cells] = main.parse(["experiment=sgp/consensus", "scale=laptop", *typed]).composed
+        [cells] = composed_parts(["experiment=sgp/consensus", "scale=laptop", *typed])
         assert {config.save_model for config, _ in cells} == {saves}
     with refused("save_model", True):
         configure("launcher=simulated", "cost=resnet50_v100", "problem=none", "save_model=true")
@@ -119,11 +120,11 @@ def test_a_full_disk_keeps_the_scores_and_the_same_command_makes_up_for_the_mode
     assert not [*folder.glob("*model*")]
     [remark] = saved_model.remarks(folder, config)
     assert all(fact in remark for fact in ("No space left", "resumes from step 5"))
-    assert not PlannedRun(config, [], "", folder).done
-    assert PlannedRun(config | {"save_model": False}, [], "", folder).done
+    assert not LaunchedRun(config, Request(), "", folder).done
+    assert LaunchedRun(config | {"save_model": False}, Request(), "", folder).done
     finished(tmp_path, line)
     assert [RunFolder(folder).summary()[key] for key in ("loss_mean_model", "restarts")] == [loss, 1]
-    assert PlannedRun(config, [], "", folder).done
+    assert LaunchedRun(config, Request(), "", folder).done
     assert_has_score(loaded(folder), folder)
 
 

@@ -14,6 +14,7 @@ from rich.console import Console
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.launchers.launch import run_all
 from distsgd.runner.launchers.planned_runs import open_folder
+from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.runs.files import write_json
 from distsgd.runner.runs.finding import find_runs
 from distsgd.runner.runs.folder import RunFolder, run_folder
@@ -62,7 +63,7 @@ def test_a_note_that_cannot_be_written_fails_no_run(run):
 def test_another_users_finished_run_is_skipped(run, capsys):
     config = run.config()
     with restricted(run.path.parent, 0o555):
-        assert run_all([(config, [])], Console()) == 0
+        assert run_all([PlannedRun(config)], Console()) == 0
     assert "already finished, skipped" in capsys.readouterr().out
 
 
@@ -71,7 +72,7 @@ def test_another_users_finished_run_is_skipped(run, capsys):
 def test_another_users_folder_is_refused_in_one_line(run, capsys, mode, whole_group):
     config, folder = run.config() | {"rerun": True}, run.path.parent if whole_group else run.path
     with restricted(folder, mode):
-        assert run_all([(config, [])], Console()) == 1
+        assert run_all([PlannedRun(config)], Console()) == 1
     [line] = capsys.readouterr().out.splitlines()
     assert f"not started: {folder} belongs to {folder.owner()}" in line
 

@@ -1,8 +1,8 @@
 """A sweep looks at each stored run once, however many runs it starts."""
 
+from harness import planned_runs
 from omegaconf import OmegaConf
 
-from distsgd.runner import main
 from distsgd.runner.config import freeze
 from distsgd.runner.launchers.planned_runs import beginning, open_folder
 from distsgd.runner.runs import configured
@@ -12,7 +12,7 @@ from distsgd.runner.runs.siblings import Siblings
 
 def planned(folder, *words):
     line = ["-m", "launcher=simulated", "nodes=2", "gpus_per_node=1", f"results_dir={folder}", *words]
-    return main.plan(main.parse(line))
+    return planned_runs(line)
 
 
 def test_each_stored_configuration_is_read_once(tmp_path, monkeypatch):

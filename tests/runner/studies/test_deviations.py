@@ -2,16 +2,17 @@
 
 import pytest
 
-from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.resolve import Resolver
-from distsgd.runner.studies import catalogue
+from distsgd.runner.request import catalogue
+from distsgd.runner.request.compose import compose
+from distsgd.runner.request.request import Request
 from distsgd.runner.studies.deviations import deviations_of, differences, has_paper_setting, paper_keys, paper_setting
 from distsgd.runner.studies.study_runs import cells_of
 
 
 def test_what_differs_from_the_paper_is_said() -> None:
-    [(paper, _)] = compose(["experiment=sgp/paper", "algorithm=sgp"])
-    [(virtual, _)] = compose(["experiment=sgp/virtual", "algorithm=sgp"])
+    [(paper, _)] = compose(Request.of(["experiment=sgp/paper", "algorithm=sgp"]))
+    [(virtual, _)] = compose(Request.of(["experiment=sgp/virtual", "algorithm=sgp"]))
     assert differences(paper, paper) == []
     found = differences(virtual, paper)
     assert {
@@ -22,7 +23,7 @@ def test_what_differs_from_the_paper_is_said() -> None:
     } <= set(found)
     assert "schedule.milestones [4,8,11] (scale=paper: [30,60,80])" in found
     assert not [line for line in found if line.startswith(("model.", "results_dir", "device", "optimizer"))]
-    [(timing, _)] = compose(["experiment=sgp/virtual", "algorithm=sgp", "problem=none"])
+    [(timing, _)] = compose(Request.of(["experiment=sgp/virtual", "algorithm=sgp", "problem=none"]))
     assert not [line for line in differences(timing, paper) if line.startswith(("model", "schedule"))]
 
 
@@ -99,8 +100,8 @@ def test_what_the_preset_of_the_paper_leaves_open_is_no_difference() -> None:
     known = paper_keys("sgp")
     assert {"dataset", "model", "schedule", "epochs", "evaluation.model"} <= known
     assert "nodes" not in known
-    [(paper, _)] = compose(["experiment=sgp/paper", "algorithm=sgp"])
-    [(virtual, _)] = compose(["experiment=sgp/virtual", "algorithm=sgp", "nodes=16"])
+    [(paper, _)] = compose(Request.of(["experiment=sgp/paper", "algorithm=sgp"]))
+    [(virtual, _)] = compose(Request.of(["experiment=sgp/virtual", "algorithm=sgp", "nodes=16"]))
     assert "nodes 16 (scale=paper: 4)" in differences(virtual, paper)
     found = differences(virtual, paper, known)
     assert not [line for line in found if line.startswith("nodes")]
@@ -108,10 +109,10 @@ def test_what_the_preset_of_the_paper_leaves_open_is_no_difference() -> None:
 
 
 def test_a_learning_rate_is_held_against_that_of_the_paper() -> None:
-    [(paper, _)] = compose(["experiment=gossip/paper", "algorithm=allreduce"])
+    [(paper, _)] = compose(Request.of(["experiment=gossip/paper", "algorithm=allreduce"]))
     virtual = ["experiment=gossip/virtual", "algorithm=allreduce", "nodes=8", "batch_size=32"]
     for rate, said in ((0.05, ["learning rate 0.05 (scale=paper: 0.1)"]), (0.1, [])):  # 256 images in all
-        [(ours, _)] = compose([*virtual, f"optimizer.reference_lr={rate}"])
+        [(ours, _)] = compose(Request.of([*virtual, f"optimizer.reference_lr={rate}"]))
         assert [line for line in differences(ours, paper) if "rate" in line or "_lr" in line] == said
 
 

@@ -11,7 +11,7 @@ from distsgd.runner.report import published
 from distsgd.runner.report.figures import rendered
 from distsgd.runner.report.finishing import Finish, finish, for_a_paper, whole_caption
 from distsgd.runner.report.labels import Labels
-from distsgd.runner.studies import catalogue
+from distsgd.runner.request import catalogue
 from distsgd.runner.studies.figure_files import save_figure
 from distsgd.runner.studies.presentation import figures_of, table_of
 

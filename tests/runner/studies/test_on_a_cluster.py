@@ -7,6 +7,7 @@ import shutil
 import pytest
 from fake_runs import write_run
 from fake_slurm import FakeSlurm
+from harness import composed_parts, planned_runs
 from refusals import refused
 from rich.console import Console
 from typer.testing import CliRunner
@@ -19,8 +20,9 @@ from distsgd.runner.config import freeze, known_lr
 from distsgd.runner.configuration.resolve import Resolver
 from distsgd.runner.experiments import app
 from distsgd.runner.launchers.launch import run_all
+from distsgd.runner.request import catalogue
 from distsgd.runner.runs.archives import kept_beside
-from distsgd.runner.studies import catalogue, missing
+from distsgd.runner.studies import missing
 from distsgd.runner.studies.deviations import IMAGENET, deviations_of
 from distsgd.runner.studies.setups import ClusterRuns
 
@@ -29,7 +31,7 @@ FOUR_GPUS = "gpus_per_node=4 batch_size=64"
 
 
 def cells(line):
-    return [cell for each in main.parse(shlex.split(line)).composed for cell in each]
+    return [cell for each in composed_parts(shlex.split(line)) for cell in each]
 
 
 def make(results, line, status="finished", gap=0.005, slower=3.0, images=IMAGENET, resolve=None):
@@ -53,7 +55,7 @@ def make(results, line, status="finished", gap=0.005, slower=3.0, images=IMAGENE
         summary["top1_mean_model"] = 0.86 + gap * is_baseline + 0.0002 * config.seed
         folder = write_run(results, identity=name, status=status, **summary)
         (folder / "config.yaml").write_text(freeze(config))
-        (folder / "overrides.txt").write_text("\n".join(words))
+        (folder / "overrides.txt").write_text("\n".join(words.words))
 
 
 def setups(results, name="sgp/scaling", scale="paper"):
@@ -262,7 +264,7 @@ def test_gpu_hours_come_from_the_timing_runs(submit, tmp_path):
 def test_a_study_has_one_bar_on_a_terminal(tmp_path):
     line = f"experiment=sgp/scaling --where cluster=sgp_2018 algorithm=sgp nodes=32 results_dir={tmp_path}"
     console = Console(force_terminal=True, record=True)
-    assert run_all(main.plan(main.parse(line.split())), console, is_brief=True) == 0
+    assert run_all(planned_runs(line.split()), console, is_brief=True) == 0
     screen = console.export_text()
     assert "3 of 3" in screen
     assert "seed" not in screen

@@ -1,13 +1,13 @@
 """A user's studies are found in their folders, and their methods join the papers' studies."""
 
 import pytest
+from harness import composed_parts
 from refusals import refused
 
-from distsgd.runner import main
 from distsgd.runner.configuration.tuning import is_open
 from distsgd.runner.data.files import notes
 from distsgd.runner.identity import chosen
-from distsgd.runner.studies import catalogue
+from distsgd.runner.request import catalogue
 
 METHOD = """
 from dataclasses import dataclass
@@ -39,7 +39,7 @@ def folder(tmp_path, monkeypatch):
 
 
 def configs(line):
-    return [config for config, _ in main.parse(line.split()).composed[0]]
+    return [config for config, _ in composed_parts(line.split())[0]]
 
 
 def test_one_file_is_a_study(folder):

@@ -12,9 +12,9 @@ from harness import SMALL, configure, relative, simulated_run
 from refusals import refused
 
 from distsgd.runner.claims.evidence import Evidence, Values
+from distsgd.runner.request import catalogue
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.run import Run
-from distsgd.runner.studies import catalogue
 from distsgd.runner.studies.study_runs import cells_of, found
 
 ROOT = Path(__file__).parents[3]

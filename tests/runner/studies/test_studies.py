@@ -7,15 +7,16 @@ from pathlib import Path
 import pytest
 from refusals import refused
 
-from distsgd.runner.configuration.compose import compose_all
 from distsgd.runner.configuration.resolve import Resolver, resolve
 from distsgd.runner.configuration.tuning import make_provisional
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import identity
 from distsgd.runner.report.frames import SETTINGS
+from distsgd.runner.request import catalogue
+from distsgd.runner.request.compose import compose_all
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs.finding import finished
 from distsgd.runner.runs.metrics import METRICS
-from distsgd.runner.studies import catalogue
 from distsgd.runner.studies.deviations import deviations_of, paper_setting
 from distsgd.runner.studies.presentation import check
 from distsgd.runner.studies.study_runs import cells_of
@@ -48,7 +49,11 @@ def test_every_line_composes(name: str, scale: str) -> None:
 
 
 def lines_of(*typed: str) -> list[list[str]]:
-    return [line for study, scale in catalogue.asked([*typed]) for line in catalogue.expand(study, scale, [*typed])]
+    return [
+        line.words
+        for study, scale in catalogue.asked(Request.of(typed))
+        for line in catalogue.expand(study, scale, Request.of(typed))
+    ]
 
 
 def test_a_scale_is_virtual_unless_another_is_named() -> None:
@@ -72,9 +77,14 @@ def test_what_is_typed_goes_into_every_line_in_place_of_what_is_there() -> None:
         assert [word for word in line if word.startswith("seed=")] == ["seed=7"]
         assert line[:2] == ["-m", "experiment=sgp/laptop"]
         assert "dry_run=true" in line
-        assert line[-2:] == ["--config-dir", "x"]
-    assert catalogue.narrowing([*typed]) == "-seed=7"
-    assert catalogue.narrowing(["experiment=sgp/accuracy", "scale=laptop", "results_dir=x", "launcher.threads=1"]) == ""
+        assert line[-1] == "--config-dir=x"
+    assert catalogue.narrowing(Request.of([*typed])) == "-seed=7"
+    assert (
+        catalogue.narrowing(
+            Request.of(["experiment=sgp/accuracy", "scale=laptop", "results_dir=x", "launcher.threads=1"])
+        )
+        == ""
+    )
 
 
 def test_a_typed_method_chooses_among_the_lines() -> None:
@@ -116,7 +126,7 @@ def test_what_is_typed_has_the_rate_that_was_found_for_it() -> None:
     "line", [["algorithm=sgp", "nodes=4"], ["experiment=demo"], ["experiment=sgp/virtual", "-m"], []]
 )
 def test_anything_else_asks_for_no_study(line: list[str]) -> None:
-    assert catalogue.asked(line) == []
+    assert catalogue.asked(Request.of(line)) == []
 
 
 @pytest.mark.parametrize(
@@ -139,11 +149,11 @@ def test_anything_else_asks_for_no_study(line: list[str]) -> None:
 def test_a_wrong_study_or_scale_is_refused(line: str, fact: str | list[str]) -> None:
     key, values = line.split()[-1].split("=")
     with refused(key, values.split(",")[-1], mentions=fact):
-        catalogue.asked(line.split())
+        catalogue.asked(Request.of(line.split()))
 
 
 def test_several_studies_may_have_blanks_between_them() -> None:
-    assert [study.name for study, _ in catalogue.asked(["experiment=sgp/scaling, sgp/accuracy"])] == [
+    assert [study.name for study, _ in catalogue.asked(Request.of(["experiment=sgp/scaling, sgp/accuracy"]))] == [
         "sgp/scaling", "sgp/accuracy",
     ]  # fmt: skip
 
@@ -199,15 +209,15 @@ def test_lines_that_are_the_same_run_are_one_cell() -> None:
 def test_a_mistake_in_one_of_several_lines_names_the_line(flags: list[str]) -> None:
     lines = [["-m", "algorithm=sgp", *flags], ["-m", "algorithm=easgd", "algorithm.tua=3", *flags]]
     with pytest.raises(ConfigError) as raised:
-        compose_all(lines)
+        compose_all([*map(Request.of, lines)])
     assert raised.value.key == "algorithm.tua"
     assert "(in the line: -m algorithm=easgd algorithm.tua=3" in str(raised.value)
 
 
 def test_parts_of_a_study_have_names_that_files_can_have() -> None:
     typed = ["experiment=sgp/accuracy", "cluster.compute.slow={3: 4}", "nodes=4,8", "--config-dir=x"]
-    assert re.fullmatch(r"-cluster\.compute\.slow=_3_4_-nodes=4,8-\w{6}", catalogue.narrowing(typed))
-    long = [catalogue.narrowing([f"seed={','.join(map(str, range(count)))}"]) for count in (200, 201)]
+    assert re.fullmatch(r"-cluster\.compute\.slow=_3_4_-nodes=4,8-\w{6}", catalogue.narrowing(Request.of(typed)))
+    long = [catalogue.narrowing(Request.of([f"seed={','.join(map(str, range(count)))}"])) for count in (200, 201)]
     assert len({*long}) == 2
     assert max(map(len, long)) < 255 - len("sgp-accuracy-time_per_iteration-nodes-virtual.png")
 
@@ -242,7 +252,7 @@ def test_lists_stand_for_the_lines_that_have_one_of_each(conf: Path) -> None:
 """,
     )
     slow = "cluster.compute.slow={3: 4.0}"
-    assert catalogue.load("mine/one").whole_lines("laptop") == [
+    assert [line.words for line in catalogue.load("mine/one").whole_lines("laptop")] == [
         ["algorithm=allreduce", "nodes=1"],
         ["nodes=2", "batch_size=8", "algorithm=sgp"],
         ["nodes=2", "batch_size=8", "algorithm=sgp", slow],
@@ -330,9 +340,9 @@ def test_a_study_without_a_title_or_a_source_is_refused(conf: Path) -> None:
 def test_a_study_of_ones_own_needs_a_preset_but_none_of_the_paper(conf: Path) -> None:
     write_study(conf, "  - algorithm=sgp\n")
     with refused("conf/experiment/mine/laptop.yaml", mentions="mine/one"):
-        catalogue.asked(["experiment=mine/one", "scale=laptop"])
+        catalogue.asked(Request.of(["experiment=mine/one", "scale=laptop"]))
     (conf / "experiment/mine/laptop.yaml").write_text("# @package _global_\n")
-    [(study, _)] = catalogue.asked(["experiment=mine/one", "scale=laptop"])
+    [(study, _)] = catalogue.asked(Request.of(["experiment=mine/one", "scale=laptop"]))
     assert (paper_setting("mine"), deviations_of(study, [])) == ("", [])
 
 
@@ -341,7 +351,7 @@ def test_each_method_gets_the_rate_that_was_found_for_it(monkeypatch: pytest.Mon
     monkeypatch.setattr(catalogue, "tuned", lambda paper, folders: {"laptop": rates})
 
     def lines(line: str) -> list[list[str]]:
-        return [words[2:] for words in catalogue.Study("sgp/x", "", "", {"laptop": [line]}).commands("laptop")]
+        return [each.words[2:] for each in catalogue.Study("sgp/x", "", "", {"laptop": [line]}).commands("laptop")]
 
     assert lines("algorithm=allreduce,dpsgd,sgp nodes=4 seed=0,1") == [
         ["algorithm=allreduce", "nodes=4", "seed=0,1", "optimizer.reference_lr=0.4"],  # the most particular one

@@ -5,17 +5,19 @@ import sys
 from pathlib import Path
 
 import pytest
+from harness import planned_runs
 
 from distsgd.core.choosing import Choice
-from distsgd.runner import main
 from distsgd.runner.commands.race_runs import sweep
+from distsgd.runner.commands.running import prepare
 from distsgd.runner.configuration.data_fingerprint import load_checked
 from distsgd.runner.errors import ConfigError, RunFailedError, StackError
 from distsgd.runner.launchers.virtual import SideBySide
+from distsgd.runner.plan.lines import plan_lines
 from distsgd.runner.racing.candidates import Candidate
 from distsgd.runner.racing.task import make_task
+from distsgd.runner.request.parsing import parse
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.tuning.lines import Lines
 from distsgd.runner.tuning.search import searches_of
 
 FILES = {
@@ -41,13 +43,13 @@ def project(tmp_path, monkeypatch):
 @pytest.mark.parametrize("name", EDITS)
 def test_a_search_stops_after_an_edit(name):
     line = "algorithm=mine topology=graph.txt problem=quadratic nodes=4 gpus_per_node=1 launcher=simulated lr=tune"
-    command = main.parse([*line.split(), "dry_run=true"])
-    [search], lines = searches_of(main.plan(command)), Lines(command.words)
+    request = parse([*line.split(), "dry_run=true"])
+    [search] = searches_of(prepare(request).runs)
     trials = [(search.cells[0], each) for each in search.trials()]
-    assert len(lines.runs(trials)) == 3
+    assert len(plan_lines(request, trials)) == 3
     Path(name).write_text(FILES[name] + EDITS[name])
     with pytest.raises(ConfigError, match="changed while this command ran"):
-        lines.runs(trials)
+        plan_lines(request, trials)
 
 
 @pytest.mark.parametrize("lr", [0.1, None])
@@ -89,7 +91,7 @@ def test_a_run_of_a_later_round_refuses_edited_data_of_any_class():
     Path("versioned.py").write_text(OWN_CLASS)
     Path("value.txt").write_text("1")
     line = "dataset=versioned:Data dataset.path=value.txt launcher=simulated nodes=2 gpus_per_node=1"
-    [(config, _)] = main.plan(main.parse(line.split()))
+    [(config, _)] = planned_runs(line.split())
     Path("value.txt").write_text("2")
     with pytest.raises(RunFailedError, match="have changed"):
         load_checked(config)

@@ -1,15 +1,14 @@
 """What a search asks of its runs, and which settings it refuses."""
 
 import pytest
-from harness import configure
+from harness import configure, planned_runs
 from refusals import refused
 
-from distsgd.runner import main
 from distsgd.runner.commands.tuning import tune
 from distsgd.runner.identity import identity, settings
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs.stopping import Progress
 from distsgd.runner.studies.of_sweep import study_of
-from distsgd.runner.tuning.lines import Lines
 from distsgd.runner.tuning.search import searches_of
 
 
@@ -17,7 +16,7 @@ from distsgd.runner.tuning.search import searches_of
 def searches(tmp_path):
     def plan(line):
         words = f"-m launcher=simulated gpus_per_node=1 dry_run=true results_dir={tmp_path} {line}".split()
-        return searches_of(main.plan(main.parse(words)))
+        return searches_of(planned_runs(words))
 
     return plan
 
@@ -30,7 +29,7 @@ def test_runs_that_differ_only_in_their_seeds_share_a_search(searches):
 
 def test_trials_have_their_own_seed_and_data_but_the_same_batch(searches):
     [search] = searches("nodes=8 seed=0,1 lr=tune")
-    trials = [configure(*line) for line in search.trials()]
+    trials = [configure(*line.words) for line in search.trials()]
     assert [each.optimizer["lr"] for each in trials] == [0.025, 0.05, 0.1]
     for trial in trials:
         assert (trial.seed, trial.evaluation.validation, trial.evaluation.stop_diverged) == (1000, 0.1, True)
@@ -40,7 +39,7 @@ def test_trials_have_their_own_seed_and_data_but_the_same_batch(searches):
 def test_a_wider_or_finer_search_finds_the_same_trials(searches):
     def trials(line):
         [search] = searches(f"lr=tune {line}")
-        return [identity(configure(*each)) for each in search.trials()]
+        return [identity(configure(*each.words)) for each in search.trials()]
 
     assert trials("") == trials("tuning.most_rates=20 tuning.refine=2 tuning.by=train_loss tuning.wait=false seed=4")
 
@@ -64,7 +63,7 @@ def test_a_wider_search_that_finds_the_same_rate_has_the_same_final_run():
 
 def test_trials_that_are_judged_by_their_score_run_to_the_end(searches):
     [search] = searches("lr=tune evaluation.stop_at=0.8")
-    assert [configure(*line).evaluation.stop_at for line in search.trials()] == [None] * 3
+    assert [configure(*line.words).evaluation.stop_at for line in search.trials()] == [None] * 3
 
 
 def test_only_a_trial_ends_when_its_loss_blows_up():
@@ -79,7 +78,7 @@ def test_only_a_trial_ends_when_its_loss_blows_up():
 def test_each_launcher_has_its_own_tables(searches):
     cells = searches("lr=tune")[0].cells
     lines = "launcher=local seed=0", "launcher=local seed=0,1 tuning.refine=1", "launcher=simulated seed=0"
-    local, with_more_seeds, simulated = (study_of(line.split(), cells).name for line in lines)
+    local, with_more_seeds, simulated = (study_of(Request.of(line.split()), cells).name for line in lines)
     assert local == with_more_seeds != simulated
 
 
@@ -110,7 +109,7 @@ def test_wrong_settings_are_refused(searches, line, key):
 
 def test_a_seed_that_is_reported_cannot_tune(searches):
     with refused("tuning.seeds", [1]):
-        tune(searches("lr=tune seed=0,1 tuning.seeds=[1]"), Lines([]))
+        tune(searches("lr=tune seed=0,1 tuning.seeds=[1]"), Request())
 
 
 def test_other_commands_do_not_take_a_default_for_a_tuned_rate():

@@ -22,20 +22,23 @@ from distsgd.core.conf.build import nearest
 from distsgd.core.conf.yaml_files import IN_A_FOLDER, find_yaml, read_yaml
 from distsgd.core.text import read_text
 from distsgd.runner.config import RATES, TUNE, conf_dir
-from distsgd.runner.configuration.compose import compose
-from distsgd.runner.configuration.fitting import is_about_graph, uses_graph
-from distsgd.runner.configuration.own_code import OWN_CODE
-from distsgd.runner.configuration.typed import own_folders, settings
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.identity import is_outside
-from distsgd.runner.studies.file_format import SCALES, check_format, file_error
+from distsgd.runner.request.compose import compose
+from distsgd.runner.request.file_format import SCALES, check_format, file_error
+from distsgd.runner.request.fitting import uses_graph
+from distsgd.runner.request.own_code import OWN_CODE
+from distsgd.runner.request.request import Request, Setting
+from distsgd.runner.request.typed import settings
 
-WITHOUT_PRESET = {"virtual": ["launcher=simulated"], "laptop": ["launcher=local"]}  # in place of experiment=PRESET
+WITHOUT_PRESET = {
+    "virtual": {"launcher": "simulated"},
+    "laptop": {"launcher": "local"},
+}  # in place of experiment=PRESET
 OF_A_METHOD = ("algorithm", "topology", "server")  # the groups whose settings belong to one method
-BATCHED = "problem.batched=true"  # it only makes a simulation quicker
+BATCHED = Setting("problem.batched", "true")  # it only makes a simulation quicker
 MAX_SUFFIX = 150  # characters; a file name can have 255
-_split = lru_cache(maxsize=10_000)(shlex.split)  # a report reads each line of a paper's studies many times
 
 
 @dataclass(frozen=True)
@@ -74,42 +77,45 @@ class Study:
         """Return the preset of its runs, which is also their folder below results/runs."""
         return f"{self.paper}/{self.of.format(scale=scale)}"
 
-    def opening(self, scale: str) -> list[str]:
-        """Return the words with which its command lines begin."""
+    def opening(self, scale: str) -> Request:
+        """Return the settings with which its lines begin."""
         has_preset = path_of(self.preset(scale), self.folders).is_file()
-        return [f"experiment={self.preset(scale)}"] if has_preset else WITHOUT_PRESET.get(scale, [])
+        return Request().with_values(
+            {"experiment": self.preset(scale)} if has_preset else WITHOUT_PRESET.get(scale, {})
+        )
 
     def recorded_rates(self, scale: str) -> tuple[str, dict[str, float]]:
         """Return the key of the learning rate, and the values that are recorded for it."""
         known = tuned(self.paper, self.folders)
         rates = known.get(self.of.format(scale=scale)) or known.get(scale) or {}  # a preset may have its own
-        searched = (key for line in self.whole_lines(scale) for key in RATES if f"{key}={TUNE}" in line)
+        searched = (key for line in self.whole_lines(scale) for key in RATES if Setting(key, TUNE) in line)
         return known.get("key") or next(searched, RATES[0]), rates
 
     def notes_at(self, scale: str) -> list[str]:
         return [text for each in self.notes if (text := each if isinstance(each, str) else each.get(scale))]
 
-    def whole_lines(self, scale: str) -> list[list[str]]:
-        """Return its command lines as lists of arguments, including those that `common` adds."""
-        return [[*_split(f"{line} {self.common.get(scale, '')}")] for line in self.lines[scale]]
+    def whole_lines(self, scale: str) -> list[Request]:
+        """Return its lines, including the settings that `common` adds."""
+        return [_line(f"{line} {self.common.get(scale, '')}") for line in self.lines[scale]]
 
-    def commands(self, scale: str, typed: Sequence[str] = ()) -> list[list[str]]:
-        """Return one command line per line and method, with its recorded learning rate and the `typed` overrides."""
+    def commands(self, scale: str, typed: Sequence[Setting] = ()) -> list[Request]:
+        """Return one sweep per line and method, with its recorded learning rate and the `typed` settings."""
         rate_key, rates = self.recorded_rates(scale)
-        typed_keys, commands = {*map(_key, typed)}, dict[tuple[str, ...], list[str]]()
-        opening = [word for word in self.opening(scale) if _key(word) not in typed_keys]
+        given, commands = Request(tuple(typed)), dict[Request, Request]()
+        replaced = {(each.prefix, each.key) for each in typed}
+        opening = self.opening(scale).without(*given.keys).as_sweep()
         for line in self.whole_lines(scale):
-            own_keys = {_key(word) for word in line if word != f"{rate_key}={TUNE}"}
-            needs_rate = not ("problem=none" in line or rate_key in typed_keys or {*RATES} & own_keys)
-            if typed_keys & {*RATES}:
-                line = [word for word in line if word not in (f"{key}={TUNE}" for key in RATES)]
-            for words in _apart(line, rates if needs_rate else {}):
-                changed = [*(word for word in words if _key(word) not in typed_keys), *typed]
-                if needs_rate and (rate := _rate(changed, rates) or _rate(words, rates)):
-                    changed = [*(word for word in changed if _key(word) != rate_key), f"{rate_key}={rate:g}"]
-                same = tuple(word for word in changed if word != BATCHED)  # a typed size may merge two lines
-                if same not in commands or {*typed} & {*words}:
-                    commands[same] = ["-m", *opening, *changed]
+            own_keys = {each.key for each in line if each != Setting(rate_key, TUNE)}
+            needs_rate = not (line.get("problem") == "none" or rate_key in given.keys or {*RATES} & own_keys)
+            if given.keys & {*RATES}:
+                line = line.keeping(lambda each: each.key not in RATES or each.value != TUNE)
+            for part in _apart(line, rates if needs_rate else {}):
+                changed = part.keeping(lambda each: (each.prefix, each.key) not in replaced) + given
+                if needs_rate and (rate := _rate(changed, rates) or _rate(part, rates)):
+                    changed = changed.with_values({rate_key: f"{rate:g}"})
+                same = changed.keeping(lambda each: each != BATCHED)  # a typed size may merge two lines
+                if same not in commands or {*typed} & {*part}:
+                    commands[same] = opening + changed
         return [*commands.values()]
 
     def joined_by(self, method: str, scale: str, on_graphs: bool = True) -> "Study":
@@ -117,28 +123,34 @@ class Study:
 
         It keeps their graphs if it is to run `on_graphs`. It is tuned if the others have rates of their own.
         """
-        by_method: dict[str, list[list[str]]] = {}
+        by_method: dict[str, list[Request]] = {}
         for line in self.whole_lines(scale):
-            for name in _values("algorithm", line)[0].split(","):
+            for name in line.get("algorithm").split(","):
                 by_method.setdefault(name, []).append(line)
         own_rates = self._own_rates(scale, [*by_method.values()])
         rate_key, recorded = self.recorded_rates(scale)
-        tuning = [f"{_key(word)}={TUNE}" for word in own_rates[:1]] or [f"{rate_key}={TUNE}"] * bool(recorded)
+        tuning = {each.key: TUNE for each in own_rates[:1]} or ({rate_key: TUNE} if recorded else {})
         joined = []
         for line in max(by_method.values(), key=lambda lines: len(_graphs_in(lines))):
-            graph = [*filter(is_about_graph, line)] if on_graphs and _graphs_in([line]) else []
-            kept = [word for word in line if not _is_of_method(word) and word not in own_rates]
-            needs_rate = "problem=none" not in line and {*RATES}.isdisjoint(map(_key, kept))
-            joined.append(shlex.join([f"algorithm={method}", *graph, *kept, *(tuning if needs_rate else [])]))
+            graph = [each for each in line if each.group == "topology"] if on_graphs and _graphs_in([line]) else []
+            kept = line.keeping(lambda each: each.group not in OF_A_METHOD and each not in own_rates)
+            if line.get("problem") != "none" and kept.keys.isdisjoint(RATES):
+                kept = kept.with_values(tuning)
+            joined.append(str(Request((Setting("algorithm", method), *graph)) + kept))
         return replace(self, lines={scale: [*dict.fromkeys(joined)]}, common={})
 
-    def _own_rates(self, scale: str, by_method: list[list[list[str]]]) -> list[str]:
+    def _own_rates(self, scale: str, by_method: list[list[Request]]) -> list[Setting]:
         """Return the rates that belong to single methods. One that is swept, or that all share, is the study's."""
-        rates = [[word for line in lines for word in line if _key(word) in RATES] for lines in by_method]
-        shared = {*shlex.split(self.common.get(scale, ""))}
+        rates = [[each for line in lines for each in line if each.key in RATES] for lines in by_method]
+        shared = {*_line(self.common.get(scale, ""))}
         if len(rates) > 1:
             shared |= set.intersection(*map(set, rates))
-        return [word for own in rates for word in own if word not in shared and "," not in word]
+        return [each for own in rates for each in own if each not in shared and len(each.values) == 1]
+
+
+@lru_cache(maxsize=10_000)  # a report reads each line of a paper's studies many times
+def _line(text: str) -> Request:
+    return Request.of(shlex.split(text))
 
 
 def names(folders: Sequence[Path] = ()) -> list[str]:
@@ -168,7 +180,7 @@ def load(name: str, folders: Sequence[Path] = ()) -> Study:
         except ValueError as error:
             raise file_error(name, f"{scale}: a line cannot be read ({error})", "check its quotes") from error
         if wrong:
-            raise file_error(name, f"{' '.join(wrong[0])}: must have exactly one algorithm=")
+            raise file_error(name, f"{' '.join(wrong[0].words)}: must have exactly one algorithm=")
     return study if path_of(name, folders) == path_of(name) else _as_typed(study)
 
 
@@ -177,7 +189,9 @@ def _as_typed(study: Study) -> Study:
 
     def typed(line: str) -> str:
         folders = [f"--config-dir={folder}" for folder in study.folders]
-        words = [f"optimizer.{word}" if f"optimizer.{_key(word)}" in RATES else word for word in shlex.split(line)]
+        words = [
+            f"optimizer.{word}" if f"optimizer.{Setting.of(word).key}" in RATES else word for word in shlex.split(line)
+        ]
         return shlex.join(word if OWN_CODE.fullmatch(word) else settings([word, *folders])[0] for word in words)
 
     lines = {scale: [*map(typed, own)] for scale, own in study.lines.items()}
@@ -194,11 +208,11 @@ def tuned(paper: str, folders: Sequence[Path] = ()) -> dict[str, Any]:
     return found
 
 
-def asked(arguments: list[str]) -> list[tuple[Study, str]]:
-    """Return the studies that a command line asks for, each with its scale. Most command lines ask for none."""
-    typed, scales = _values("experiment", arguments) or [""], _values("scale", arguments)
+def asked(request: Request) -> list[tuple[Study, str]]:
+    """Return the studies that a request asks for, each with its scale. Most requests ask for none."""
+    typed, scales = _values("experiment", request) or [""], _values("scale", request)
     require(len(typed) == 1, "experiment", typed[-1], "is typed twice", "for several, write experiment=ONE,OTHER")
-    folders = own_folders(arguments, check=False)
+    folders = request.option_folders(check=False)
     wanted, scale = _chosen("experiment", typed[0], lambda: names(folders)), scales[-1] if scales else "virtual"
     own = [name for name in wanted if path_of(name, folders) != path_of(name) and not is_study(name, folders)]
     others = [name for name in wanted if name not in own]
@@ -235,39 +249,41 @@ def _refuse_misspelt_study(name: str, folders: Sequence[Path]) -> None:
         raise ConfigError("experiment", name, f"there is no such study{where}", nearest(name, known))
 
 
-def expand(study: Study, scale: str, arguments: list[str]) -> list[list[str]]:
+def expand(study: Study, scale: str, request: Request) -> list[Request]:
     """Return the lines of a study. Typed settings go into every line, but `algorithm=` selects lines.
 
     A method that the study lacks joins it. Typed settings of methods and topologies are then for that one alone.
     """
-    selections = _values("algorithm", arguments)
-    if not selections and (own := _values("algorithm._target_", arguments)):  # algorithm=mine:Method, rewritten
-        selections = [",".join(":".join(each.rsplit(".", 1)) for each in own[-1].split(","))]
-        arguments = [word.removeprefix("++") if _is_of_method(word) else word for word in arguments]
-        arguments = [word for word in arguments if _key(word) != "algorithm._target_"]
-    rest = [word for word in arguments if _key(word) not in ("experiment", "scale", "algorithm", "-m", "--multirun")]
-    overrides = [word for word in rest if "=" in word and not word.startswith("-")]
-    flags = [word for word in rest if word not in overrides]
-    known = sorted({_values("algorithm", command)[0] for command in study.commands(scale)})
+    selections = _values("algorithm", request)
+    typed = [*request.without("experiment", "scale", "algorithm")]
+    if not selections and (own := request.get("algorithm._target_")):  # algorithm=mine:Method, rewritten
+        selections = [",".join(":".join(each.rsplit(".", 1)) for each in own.split(","))]
+        typed = [each for each in typed if each.key != "algorithm._target_"]
+        typed = [
+            each._replace(prefix=each.prefix.removeprefix("++")) if each.group in OF_A_METHOD else each
+            for each in typed
+        ]
+    known = sorted({command.get("algorithm") for command in study.commands(scale)})
     chosen = [_chosen("algorithm", value, known.copy) for value in selections]
     new = [name for name in chosen[0] if name not in known and _is_method(name, study.folders)] if chosen else []
-    commands = study.commands(scale, [word for word in overrides if not (new and _is_of_method(word))])
-    commands += [line for name in new for line in _of_newcomer(study, scale, name, overrides)]
+    commands = study.commands(scale, [each for each in typed if not (new and each.group in OF_A_METHOD)])
+    commands += [line for name in new for line in _of_newcomer(study, scale, name, typed)]
     for value, methods in zip(selections, chosen, strict=True):
-        left = sorted({_values("algorithm", command)[0] for command in commands})
+        left = sorted({command.get("algorithm") for command in commands})
         for name in methods:
             problem = f"{study.name} has no run of {name} at scale={scale}"
             require(name in left, "algorithm", value, problem, nearest(name, left))
-        commands = [command for command in commands if _values("algorithm", command)[0] in methods]
-    return [[*command, *flags] for command in commands]
+        commands = [command for command in commands if command.get("algorithm") in methods]
+    return [command + Request((), request.folders, request.flags) for command in commands]
 
 
-def _of_newcomer(study: Study, scale: str, method: str, typed: list[str]) -> list[list[str]]:
+def _of_newcomer(study: Study, scale: str, method: str, typed: list[Setting]) -> list[Request]:
     """Return the lines of a method that joins a study, and say on which graphs it runs."""
-    settings = [word for word in typed if _key(word).lstrip("+").startswith("algorithm.")]
-    folders = [f"--config-dir={folder}" for folder in study.folders]
-    config, _ = compose(["-m", f"algorithm={method}", *settings, *folders])[0]
-    on_graphs = not _graphs_in([typed]) and bool(_graphs_in(study.whole_lines(scale))) and uses_graph(config)
+    own = [each for each in typed if each.group == "algorithm"]
+    config, _ = compose(Request((Setting("algorithm", method), *own), tuple(study.folders), is_sweep=True))[0]
+    on_graphs = (
+        not _graphs_in([Request(tuple(typed))]) and bool(_graphs_in(study.whole_lines(scale))) and uses_graph(config)
+    )
     lines = study.joined_by(method, scale, on_graphs).commands(scale, typed)
     default = config.choices["topology"]
     graphs = dict.fromkeys(graph for line in lines for graph in _graphs_in([line]) or [str(default)])
@@ -276,7 +292,7 @@ def _of_newcomer(study: Study, scale: str, method: str, typed: list[str]) -> lis
     return lines
 
 
-def _graphs_in(lines: list[list[str]]) -> list[str]:
+def _graphs_in(lines: list[Request]) -> list[str]:
     """Return the topologies that the lines choose, each once."""
     values = (value for line in lines for key in ("topology", "topology._target_") for value in _values(key, line))
     return [*dict.fromkeys(graph for value in values for graph in value.split(","))]
@@ -288,18 +304,14 @@ def _is_method(name: str, folders: Sequence[Path]) -> bool:
     return is_option or OWN_CODE.fullmatch(f"algorithm={name}") is not None
 
 
-def _is_of_method(word: str) -> bool:
-    return _key(word).lstrip("+").partition(".")[0] in OF_A_METHOD
-
-
-def narrowing(arguments: list[str]) -> str:
+def narrowing(request: Request) -> str:
     """Return a suffix for file names, made of the typed settings that change or select a study's runs.
 
-    >>> narrowing(["experiment=sgp/accuracy", "scale=laptop", "nodes=4", "seed=0,1", "results_dir=x"])
+    >>> narrowing(Request.of(["experiment=sgp/accuracy", "scale=laptop", "nodes=4", "seed=0,1", "results_dir=x"]))
     '-nodes=4-seed=0,1'
     """
-    words = {word for word in arguments if "=" in word and _key(word) not in ("experiment", "scale")}
-    typed = "".join(f"-{word}" for word in sorted(words) if not (word.startswith("-") or is_outside(_key(word))))
+    words = {str(each) for each in request.without("experiment", "scale") if not is_outside(each.prefix + each.key)}
+    typed = "".join(f"-{word}" for word in sorted(words | {f"only.{each}" for each in request.where}))
     name = re.sub(r"[^\w.,=+-]+", "_", typed)[:MAX_SUFFIX]
     return name if name == typed else f"{name}-{hashlib.sha256(typed.encode()).hexdigest()[:6]}"
 
@@ -333,19 +345,19 @@ def _combinations(entries: Sequence[str | dict[str, list[str]]]) -> Iterator[str
         yield from [entry] if isinstance(entry, str) else map(" ".join, itertools.product(*entry.values()))
 
 
-def _apart(line: list[str], rates: dict[str, float]) -> list[list[str]]:
+def _apart(line: Request, rates: dict[str, float]) -> list[Request]:
     """Divide a line into one for each method, and for each value of a sweep on which a recorded rate depends."""
-    recorded = {word for words in rates for word in words.split()}
+    recorded = {each for text in rates for each in _line(text)}
     choices = []
-    for word in sorted(line, key=lambda word: _key(word) != "algorithm"):
-        each = [f"{_key(word)}={value}" for value in word.partition("=")[2].split(",")]
-        choices.append(each if _key(word) == "algorithm" or recorded & {*each} else [word])
-    return [*map(list, itertools.product(*choices))]
+    for setting in sorted(line, key=lambda each: each.key != "algorithm"):
+        each = [setting._replace(value=value) for value in setting.values]
+        choices.append(each if setting.key == "algorithm" or recorded & {*each} else [setting])
+    return [replace(line, settings=chosen) for chosen in itertools.product(*choices)]
 
 
-def _rate(line: list[str], rates: dict[str, float]) -> float | None:
+def _rate(line: Request, rates: dict[str, float]) -> float | None:
     """Return the learning rate of the most specific entry that matches the line."""
-    fitting = [words for words in rates if set(words.split()) <= set(line)]
+    fitting = [text for text in rates if {*_line(text)} <= {*line}]
     return rates[max(fitting, key=len)] if fitting else None
 
 
@@ -353,16 +365,12 @@ def _chosen(key: str, value: str, known: Callable[[], list[str]]) -> list[str]:
     """Return the names in a value such as a,b or glob(a*)."""
     if not re.search("""[('"]""", value):
         return [name.strip() for name in value.split(",") if name.strip()]
-    from distsgd.runner.configuration.sweeps import chosen
+    from distsgd.runner.request.sweeps import chosen
 
     if not (found := chosen(f"{key}={value}", names := known())):
         raise ConfigError(key, value, "matches nothing", f"known: {', '.join(names)}")
     return found
 
 
-def _values(key: str, words: list[str]) -> list[str]:
-    return [word.partition("=")[2] for word in words if word.startswith(f"{key}=")]
-
-
-def _key(word: str) -> str:
-    return word.partition("=")[0]
+def _values(key: str, line: Request) -> list[str]:
+    return [each.value for each in line if each.key == key]

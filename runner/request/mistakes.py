@@ -7,6 +7,7 @@ from distsgd.core.conf.build import as_config_error
 from distsgd.runner import quantities
 from distsgd.runner.config import AT_LEAST
 from distsgd.runner.errors import ConfigError
+from distsgd.runner.request.request import Request
 from distsgd.runner.yaml_numbers import COUNTS
 
 MAX_ERRORS = 8
@@ -18,33 +19,33 @@ class CommandLineError(ConfigError):
     parts: list[ConfigError]
 
 
-def with_others(error: ConfigError, arguments: list[str], check: Callable[[list[str]], object]) -> CommandLineError:
-    """Find more errors by removing the wrong setting and calling `check` on the remaining words, repeatedly."""
-    parts, words = [first := as_config_error(error)], arguments
-    while len(parts) < MAX_ERRORS and (wrong := _culprits(parts[-1], words)):
-        words = [word for word in words if word not in wrong]
+def with_others(error: ConfigError, request: Request, check: Callable[[Request], object]) -> CommandLineError:
+    """Find more errors by removing the wrong setting and calling `check` on the rest, repeatedly."""
+    parts, rest = [first := as_config_error(error)], request
+    while len(parts) < MAX_ERRORS and (wrong := _culprits(parts[-1], rest)):
+        rest = rest.without(*wrong)
         try:
-            check(words)
+            check(rest)
         except ConfigError as raised:
             another = as_config_error(raised)
-            is_caused = _culprits(another, arguments) and not _culprits(another, words)  # by the removal
+            is_caused = _culprits(another, request) and not _culprits(another, rest)  # by the removal
             if not is_caused and not (parts[-1].key.startswith("dataset") and "dataset=" in another.problem):
                 parts.append(another)
     combined = CommandLineError(first.key, first.value, first.problem, first.remedy)
-    combined.parts, combined.args = parts, ("\n".join(_with_comma_advice(part, arguments) for part in parts),)
+    combined.parts, combined.args = parts, ("\n".join(_with_comma_advice(part, request) for part in parts),)
     return combined
 
 
-def _culprits(error: ConfigError, words: list[str]) -> list[str]:
-    """Return the words that set the error's key or a key below it. A wrong `_target_` includes its settings."""
+def _culprits(error: ConfigError, request: Request) -> list[str]:
+    """Return the typed keys that are the error's, or below it. A wrong `_target_` includes its settings."""
     key = re.split(r"[^\w./]", error.key)[0].removesuffix("._target_")  # cluster.links[0, 1].speed -> cluster.links
-    return [word for word in words if key and word.lstrip("+").startswith((f"{key}=", f"{key}."))]
+    return [typed for typed in request.keys if key and f"{typed}.".startswith(f"{key}.")]
 
 
-def _with_comma_advice(error: ConfigError, words: list[str]) -> str:
+def _with_comma_advice(error: ConfigError, request: Request) -> str:
     """Return the message, with advice if the user typed a value like 0,1 and may have meant one number."""
     key = error.key.lstrip("+")
-    typed = dict(word.lstrip("+").split("=", 1) for word in words if "=" in word).get(key, "")
+    typed = request.get(key)
     number = None if error.value is ... else quantities.without_commas(typed)
     is_count = key in AT_LEAST or COUNTS.fullmatch(key.rpartition(".")[2])
     if number is None or (is_count and not isinstance(quantities.parse(number), int)):

@@ -9,9 +9,10 @@ from pathlib import Path
 
 from distsgd.core.conf.yaml_files import IN_A_FOLDER, read_yaml
 from distsgd.runner.config import conf_dir
-from distsgd.runner.configuration import hydra_keys
-from distsgd.runner.configuration.own_code import with_targets
 from distsgd.runner.errors import ConfigError, require
+from distsgd.runner.request import hydra_keys
+from distsgd.runner.request.own_code import with_targets
+from distsgd.runner.request.request import FLAGS_WITH_VALUE, Request
 from distsgd.runner.schema import Node, Schema
 
 VALUES_OF_FLAGS = {
@@ -19,11 +20,6 @@ VALUES_OF_FLAGS = {
     **dict.fromkeys(("--info", "-i"), ("all", "config", "defaults", "defaults-tree", "plugins", "searchpath")),
 }
 """The values that these flags accept. The first is the default."""
-FLAGS_WITH_VALUE = {
-    *VALUES_OF_FLAGS,
-    *("--package", "-p", "--config-path", "-cp", "--config-name", "-cn", "--config-dir", "-cd"),
-    "--experimental-rerun",
-}
 FLAGS = {
     *("--help", "-h", "--hydra-help", "--version", "--resolve", "--run", "-r", "--multirun", "-m"),
     *("--shell-completion", "-sc"),
@@ -41,27 +37,18 @@ def key_of(word: str) -> str:
     return word.lstrip("+").partition("=")[0]
 
 
-def in_brief(word: str) -> str:
-    """Return an override in the form that people type.
-
-    >>> in_brief("++topology._target_=mine.grid"), in_brief("nodes=4")
-    ('topology=mine.grid', 'nodes=4')
-    """
-    return word.lstrip("+").replace("._target_=", "=", 1)
-
-
 def refusal(word: str, problem: str, remedy: str = "") -> ConfigError:
     """Return an error about one word of the command line."""
     key, equals, value = word.partition("=")
     return ConfigError(key, value if equals else ..., problem, remedy)
 
 
-def refuse_sweeps(words: Sequence[str], command: str) -> None:
+def refuse_sweeps(request: Request, command: str) -> None:
     """Refuse a sweep before anything is composed, because range(1000000) would fill the memory."""
     from hydra.core.override_parser.overrides_parser import OverridesParser
     from hydra.errors import HydraException
 
-    for word in without_folders(words)[0]:
+    for word in map(str, request):
         with contextlib.suppress(HydraException):  # composing explains a word that cannot be parsed
             if OverridesParser.create().parse_override(word).is_sweep_override():
                 raise refusal(word, f"`experiments {command}` takes no sweep", "give one value")
@@ -73,7 +60,7 @@ def settings(arguments: Sequence[str]) -> list[str]:
     >>> settings(["--algorithm", "sgp", "nodes", "=", "4", "--dry-run", "seed:0,", "1", "-m", "+experiment=demo"])
     ['algorithm=sgp', 'nodes=4', 'dry_run=true', 'seed=0,1', '-m', 'experiment=demo']
     """
-    places = [*own_folders(arguments, check=False), conf_dir()]
+    places = [*Request.of(arguments).option_folders(check=False), conf_dir()]
     rest = [_plain_punctuation(word) for word in reversed(arguments)]
     words: list[str] = []
     while rest:
@@ -161,31 +148,6 @@ def _option_name(option: str, folders: Sequence[Path]) -> str:
     name = re.sub(r"(?i)\.ya?ml$", "", option)
     stems = (path.stem for folder in folders for path in sorted(folder.glob(IN_A_FOLDER), key=lambda p: p.stem != name))
     return next((stem for stem in stems if stem.lower() == name.lower()), name)
-
-
-def without_folders(arguments: Sequence[str]) -> tuple[list[str], list[Path]]:
-    """Split a command line into its other words and the folders that --config-dir names."""
-    words: list[str] = []
-    folders: list[Path] = []
-    rest = [*reversed(arguments)]
-    while rest:
-        word = rest.pop()
-        flag, joined, folder = word.partition("=")
-        if flag not in ("--config-dir", "-cd"):
-            words.append(word)
-        elif joined or rest:
-            folders.append(Path(folder if joined else rest.pop()).expanduser())
-    return words, folders
-
-
-def own_folders(arguments: Sequence[str], check: bool = True) -> list[Path]:
-    """Return the user's option folders: those of --config-dir, then DISTSGD_CONFIG_DIR."""
-    folders = [("--config-dir", folder) for folder in without_folders(arguments)[1]]
-    if site := os.environ.get("DISTSGD_CONFIG_DIR"):
-        folders.append(("DISTSGD_CONFIG_DIR", Path(site).expanduser()))
-    for key, folder in folders if check else ():
-        require(folder.is_dir(), key, folder, "is not a folder", "name one that has files such as model/mine.yaml")
-    return [folder for _, folder in folders]
 
 
 def built_in_options(group: str = "*") -> Iterator[tuple[str, str, Node]]:

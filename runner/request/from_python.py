@@ -1,8 +1,9 @@
-"""Write Python settings as the words of a command line, so that both give the same run."""
+"""Make a request from Python settings. It is that of the command line, so that both give the same runs."""
 
 import os
 import re
 import sys
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum
 from pathlib import Path
@@ -13,20 +14,33 @@ from omegaconf.errors import GrammarParseError
 
 from distsgd.errors import ConfigError, as_typed, require
 from distsgd.runner.config import conf_dir, has, select
-from distsgd.runner.configuration import own_code, typed
+from distsgd.runner.request import own_code, typed
+from distsgd.runner.request.parsing import with_full_keys
+from distsgd.runner.request.request import Request, Setting
 
 KEY = re.compile(r"\+{0,2}[A-Za-z_][\w./@-]*")
 NAME = re.compile(r"(?!(true|false|null|-?inf|nan|[\d_.e-]+)$)[\w./:-]+", re.ASCII | re.IGNORECASE)
 """Matches text that needs no quotes: Hydra cannot read it as anything else."""
 
 
-def words_of(settings: Iterable[tuple[str, Any]]) -> list[str]:
-    """Return key=value for each setting.
+def request_of(words: Sequence[str], folders: Sequence[Path] = ()) -> Request:
+    """Return the request for the result of `words_of`."""
+    flags = Request(folders=tuple(folders)).words
+    # `settings` joins words that a shell has split. These are complete, so it gets one at a time.
+    repaired = own_code.with_targets([typed.settings([word, *flags])[0] for word in words])
+    request = with_full_keys(Request.of([*repaired, *flags]))
+    for key, count in Counter(each.key for each in request).items():
+        require(count == 1, key, ..., "is set more than once", "keep one of the values")
+    return request
+
+
+def words_of(settings: Iterable[tuple[str, Any]], is_sweep: bool = False) -> list[str]:
+    """Return key=value for each setting. In a sweep, a list holds the values to try.
 
     >>> words_of([("algorithm", "sgp"), ("model", {"hidden": (16, 8)}), ("results_dir", "a, b")])
     ['algorithm=sgp', 'model.hidden=[16,8]', "results_dir='a, b'"]
     """
-    return [word for key, value in settings for word in _words(key, value)]
+    return [word for key, value in settings for word in _words(key, value, is_sweep)]
 
 
 def plain(value: Any) -> Any:
@@ -46,20 +60,32 @@ def plain(value: Any) -> Any:
     return value
 
 
-def _words(key: str, value: Any) -> Iterator[str]:
+def _words(key: str, value: Any, is_sweep: bool = False) -> Iterator[str]:
     is_key = isinstance(key, str) and KEY.fullmatch(key)
     require(is_key, repr(key), ..., "is not the name of a setting", "names look like nodes or optimizer.lr")
     value = plain(value)
     if isinstance(value, dict) and ("_target_" in value or _is_section(key)):
-        yield from words_of((f"{key}.{name}", each) for name, each in value.items())
+        yield from words_of(((f"{key}.{name}", each) for name, each in value.items()), is_sweep)
+    elif isinstance(value, list) and is_sweep:
+        require(value, key, value, "has no values, so there is nothing to run", "list at least one")
+        yield f"{key}={','.join(_swept_value(key, each) for each in value)}"
     elif isinstance(value, list) and key in typed.TOP:
-        raise ConfigError(key, value, "takes one value, because one call is one run", "use a loop for a sweep")
+        raise ConfigError(key, value, "takes one value, because one call is one run", "use distsgd.sweep for several")
     elif callable(value) and re.fullmatch(own_code.GROUPS, key):
         yield f"{key}._target_={_import_path(key, value)}"
     elif value is None and (conf_dir() / key / "none.yaml").exists():
         yield f"{key}=none"
     elif value is not None or key != "experiment":
         yield f"{key}={_literal(key, value)}"
+
+
+def _swept_value(key: str, value: Any) -> str:
+    if callable(value) and re.fullmatch(own_code.GROUPS, key):
+        return ":".join(_import_path(key, value).rsplit(".", 1))
+    settings = [*map(Setting.of, _words(key, value))]
+    remedy = f'put the lists inside, as in {key}={{"name": [1, 2]}}'
+    require([each.key for each in settings] == [key], key, value, "cannot be one value of a sweep", remedy)
+    return settings[0].value
 
 
 def _is_section(key: str) -> bool:

@@ -25,11 +25,13 @@ from distsgd import models
 from distsgd.core.graphs.naming import is_path, short_name
 from distsgd.runner import yaml_numbers
 from distsgd.runner.config import MOST_RUNS, checked, has, plain, select
-from distsgd.runner.configuration import fitting, hydra_errors, own_code, protection
-from distsgd.runner.configuration.option_files import OwnFolders
-from distsgd.runner.configuration.typed import refusal
+from distsgd.runner.configuration import protection
 from distsgd.runner.errors import require
-from distsgd.runner.schema import Composed, ComposedCell, Node
+from distsgd.runner.request import fitting, hydra_errors, own_code
+from distsgd.runner.request.option_files import OwnFolders
+from distsgd.runner.request.request import ComposedRun, Request
+from distsgd.runner.request.typed import refusal
+from distsgd.runner.schema import Composed, Node
 
 ESSENTIAL_OPTIMIZERS = ("plain_sgd", "signed_sgd", "inner_muon")
 """A method that chooses one of these depends on it, so a model's default optimizer does not replace it."""
@@ -94,7 +96,7 @@ class Composer:
         self._model_optimizer: str | None = None  # the default optimizer of the last template's model
         self._is_group = cache(lambda key: any(source.is_group(key) for source in loader.get_sources()))
 
-    def line(self, overrides: list[str]) -> Iterator[ComposedCell]:
+    def line(self, overrides: list[str]) -> Iterator[ComposedRun]:
         """Yield every combination of the values. If a key is typed twice, the last one counts."""
         axes = {each.get_key_element(): self._swept(each) for each in map(_parse, overrides)}
         has_own_code = any(own_code.OWN_CODE.fullmatch(word) for words in axes.values() for word in words)
@@ -143,10 +145,10 @@ class Composer:
         refuse_empty([override])
         return [f"{override.get_key_element()}={value}" for value in override.sweep_string_iterator()]
 
-    def _cell(self, words: Sequence[str]) -> ComposedCell:
+    def _cell(self, words: Sequence[str]) -> ComposedRun:
         typed = [word for word in words if not _parse(word).is_hydra_override()]
         alike, values = self._alike_of(words)
-        return checked(alike.with_values(values, typed), typed), typed
+        return finished(alike.with_values(values, typed), typed)
 
     def _alike_of(self, words: Sequence[str]) -> tuple[Alike, list[Override]]:
         """Return the template of the options that the words choose, and the values that they set."""
@@ -253,6 +255,11 @@ def to_composed(merged: DictConfig, choices: dict[str, str | None], overrides: l
     yaml_numbers.without_quotes(merged)
     hydra_errors.check_keys(merged)
     return plain(merged, choices)
+
+
+def finished(config: Composed, overrides: list[str]) -> ComposedRun:
+    settings = Request.of(overrides)
+    return ComposedRun(checked(config, [each.key for each in settings]), settings)
 
 
 def refuse_empty(overrides: Sequence[Override]) -> None:

@@ -14,11 +14,11 @@ from distsgd.core.conf import letters, names
 from distsgd.core.conf.build import locate, targets
 from distsgd.core.conf.options import RUNNER_KEYS
 from distsgd.runner.config import has, select
-from distsgd.runner.configuration.own_code import with_targets
-from distsgd.runner.configuration.typed import key_of
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import chosen, ledger_entry
+from distsgd.runner.request.own_code import with_targets
+from distsgd.runner.request.typed import key_of
 from distsgd.runner.schema import Composed, Config, Node
 
 Words = tuple[str, ...]

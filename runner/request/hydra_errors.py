@@ -14,9 +14,9 @@ from omegaconf import DictConfig, OmegaConf, errors
 from distsgd.core.conf import letters
 from distsgd.core.conf.build import misplaced, nearest
 from distsgd.runner.config import conf_dir
-from distsgd.runner.configuration.typed import TOP, built_in_options, key_of, refusal
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import VIRTUAL_GROUPS
+from distsgd.runner.request.typed import TOP, built_in_options, key_of, refusal
 from distsgd.runner.schema import EvaluationSchema, RecordingSchema, Schema
 
 NO_KEY = "there is no such key"

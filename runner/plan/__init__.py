@@ -1,0 +1,1 @@
+"""From a request to the checked runs that it stands for."""

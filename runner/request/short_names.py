@@ -1,0 +1,135 @@
+"""Expand short names of keys: lr=0.1 means optimizer.lr=0.1 if only one chosen option has such a key.
+
+The letters of a method's paper are short names too: H=100 and algorithm.H=100 mean algorithm.period=100.
+"""
+
+import inspect
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from difflib import get_close_matches
+
+from distsgd.core.conf import letters
+from distsgd.core.conf.build import dotted, locate
+from distsgd.runner.config import conf_dir, select
+from distsgd.runner.errors import ConfigError
+from distsgd.runner.identity import VIRTUAL_GROUPS
+from distsgd.runner.request.compose import compose_all
+from distsgd.runner.request.request import Request, Setting
+from distsgd.runner.request.typed import TOP, built_in_options
+from distsgd.runner.schema import Composed
+
+FOREIGN_NAMES = {  # our key -> what other programs call it
+    "optimizer.lr": ["learning_rate", "eta"],
+    "nodes": ["workers", "num_workers", "n_workers", "world_size", "n"],
+    "epochs": ["num_epochs", "max_epochs"],
+    "results_dir": ["output_dir", "out_dir", "save_dir"],
+    "dataset.root": ["data_dir", "data"],
+    "batch_size": ["batch", "bs", "batchsize"],
+    "optimizer.weight_decay": ["wd", "l2"],
+    "schedule.warmup_epochs": ["warmup", "warm_up"],
+    "algorithm": ["method"],
+    "gpus_per_node": ["gpus"],
+}
+
+
+def in_full(request: Request, lines_of: Callable[[Request], list[Request]] = lambda line: [line]) -> Request:
+    """Return the request with full keys. `lines_of` expands one that asks for studies."""
+    short = [*filter(_is_short, request)]
+    if not short and not any(map(_is_letter, request)):  # the usual case needs no composing
+        return request
+    for setting in short:
+        for key, foreign in FOREIGN_NAMES.items():
+            if setting.key in foreign:
+                raise setting.refusal("there is no such key", f"write {key}={setting.value}")
+    rest = request.keeping(lambda each: each not in short)
+    try:
+        configs = _chosen_options(lines := lines_of(rest))
+    except ConfigError:
+        return rest  # composing will report the unknown option
+
+    def expand(setting: Setting) -> Setting:
+        if setting in short and (own := _of_own_code(setting, configs, lines)):
+            is_new = f"{own.rpartition('.')[0]}._target_" in request.keys  # as `own_code.with_targets` marks it
+            return Setting(own, setting.value, "++" if is_new else "")
+        if setting not in short and not _is_letter(setting):
+            return setting
+        key = _full_key(setting, configs) if setting in short else _key_of_letter(setting.key, configs)
+        return Setting(key, setting.value) if key else setting
+
+    return replace(request, settings=tuple(map(expand, request)))
+
+
+def _is_short(setting: Setting) -> bool:
+    return setting.key[:1] not in "-~" and setting.group not in (*TOP, "hydra") and not {"/", "@"} & {*setting.key}
+
+
+def _is_letter(setting: Setting) -> bool:
+    """Return whether a setting is like algorithm.H=100. Those of a user's class begin with ++, so they are not."""
+    return not setting.prefix and setting.group == "algorithm" and setting.key.rpartition(".")[2] in letters.ALL
+
+
+def _of_own_code(setting: Setting, configs: Sequence[Composed], lines: Sequence[Request]) -> str | None:
+    """Return algorithm.beta for beta, if that is an argument of a typed class and no chosen option has such a key.
+
+    The options come first, because the user's code imports torch.
+    """
+    if any(key.endswith(f".{setting.key}") for config in configs for key in _keys(config)):
+        return None
+    meant = set()
+    for config in _chosen_options(lines, with_targets=True):
+        for path in (key.removesuffix("._target_") for key in config.typed if key.endswith("._target_")):
+            if setting.key in inspect.signature(locate(select(config, path)["_target_"], path)).parameters:
+                meant.add(f"{path}.{setting.key}")
+    if len(meant) > 1:
+        raise setting.refusal(f"could be {' or '.join(sorted(meant))}", "write one of them")
+    return meant.pop() if meant else None
+
+
+def _key_of_letter(key: str, configs: Sequence[Composed]) -> str | None:
+    """Return algorithm.period for algorithm.H, if the letter means the same key in all chosen methods."""
+    path, _, letter = key.rpartition(".")
+    methods = [select(config, path) for config in configs]
+    meant = {letters.key_for(letter, method, path) if isinstance(method, dict) else None for method in methods}
+    return meant.pop() if len(meant) == 1 else None
+
+
+def _chosen_options(lines: Sequence[Request], with_targets: bool = False) -> list[Composed]:
+    """Compose the options that the lines choose, without their other settings."""
+
+    def chooses(each: Setting) -> bool:
+        return (conf_dir() / each.key).is_dir() or (with_targets and each.key.endswith("._target_"))
+
+    unique = dict.fromkeys(Request(line.keeping(chooses).settings, line.folders, is_sweep=True) for line in lines)
+    return [config for cells in compose_all([*unique]) for config, _ in cells]
+
+
+def _keys(config: Composed) -> set[str]:
+    unused = ("choices", "typed", *(() if config.launcher.has_cluster else VIRTUAL_GROUPS))
+    return {key for key in dotted(config) if key.partition(".")[0] not in unused}
+
+
+def _full_key(setting: Setting, configs: Sequence[Composed]) -> str | None:
+    """Return the key that a short name means, or refuse it with a hint. Return None to let Hydra refuse it."""
+    name, keys = setting.key, sorted({key for config in configs for key in _keys(config)})
+    meant = [key for key in keys if key.endswith(f".{name}")]
+    if not meant and name in ("K", "H", "tau"):  # the usual letters for the steps between two averages
+        meant = sorted((key for key in keys if key.endswith(".period")), key=len)[:1]
+    if f"{name}s" in TOP:  # epoch is probably a typo for epochs
+        if not meant:
+            return None
+        meant.insert(0, f"{name}s")
+    if len(meant) > 1:
+        raise setting.refusal(f"could be {' or '.join(meant)}", "write one of them")
+    if full := meant[0] if meant else _key_of_letter(f"algorithm.{name}", configs):
+        return full
+    for config in configs:
+        if advice := letters.advice(name, config.algorithm, "algorithm"):
+            raise setting.refusal(f"there is no such key of algorithm={config.choices['algorithm']}", advice)
+    if group := next((group for group, _, content in built_in_options() if name in content), None):
+        options = ", ".join(option for _, option, content in built_in_options(group) if name in content)
+        raise setting.refusal(f"the chosen {group} has no {group}.{name}", f"it is a key of {group}={options}")
+    close = get_close_matches(name, [key.rpartition(".")[2] for key in keys], n=1, cutoff=0.7)
+    if close and not get_close_matches(name, TOP, cutoff=0.7):
+        similar = " or ".join(key for key in keys if key.endswith(f".{close[0]}"))
+        raise ConfigError(name, ..., "there is no such key", f"did you mean {similar}?")
+    return None
