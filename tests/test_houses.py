@@ -38,10 +38,10 @@ LIBRARY = {  # the packages of distsgd/ that work without the runner, and what e
     "integrations": ("core", "own_loop", "split_batch", "participant", "transformers", "accelerate", "lightning"),
 }
 ON_DEMAND = {
-    "text.py": "charset_normalizer",
-    "tls.py": "cryptography",
-    "bucket.py": "obstore",
-    "graph_files.py": "networkx",
+    "text.py": {"charset_normalizer"},
+    "tls.py": {"cryptography"},
+    "bucket.py": {"obstore"},
+    "graph_files.py": {"networkx", "scipy"},
 }
 """The one file of the library that may import each."""
 FLOORS = {*MAY_IMPORT, "tests", "harness"}
@@ -160,7 +160,7 @@ def test_nothing_below_the_python_interfaces_imports_them():
 def test_the_library_needs_only_torch_numpy_psutil_and_yaml(folder):
     allowed = {"torch", "numpy", "psutil", "yaml", "algorithms", "errors", folder, *LIBRARY[folder]}
     for path in (ROOT / "distsgd" / folder).rglob("*.py"):
-        assert not imported(path) - allowed - {ON_DEMAND.get(path.name)}, path
+        assert not imported(path) - allowed - ON_DEMAND.get(path.name, set()), path
 
 
 def test_each_framework_is_imported_only_by_its_own_integration():

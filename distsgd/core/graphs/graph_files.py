@@ -1,7 +1,6 @@
 """Read a graph from a file. Its content tells its format, so its name may end in anything."""
 
 import ast
-import codecs
 import contextlib
 import gzip
 import io
@@ -15,11 +14,13 @@ from typing import Any
 
 import numpy as np
 
+from distsgd.algorithms.topology import check_limits
 from distsgd.core.graphs.cells import rows_of
-from distsgd.core.graphs.links import GraphError, Links, of_edges, of_sparse
+from distsgd.core.graphs.links import GraphError, Links, of_edges
 from distsgd.core.graphs.naming import short_name
 from distsgd.core.graphs.objects import links_in
-from distsgd.core.graphs.tables import EDGE_LIST, Form, Reading, of_table
+from distsgd.core.graphs.tables import Form, Reading, of_table
+from distsgd.core.text import decoded
 from distsgd.errors import ConfigError, require
 
 FORMATS = "save it as text, CSV, JSON, GraphML or GML, or with numpy.save or torch.save"
@@ -28,9 +29,9 @@ OF_NETWORKX = {  # a reader, and how its format begins
     "read_gexf": re.compile(r"\s*<.*?<gexf|\s*<gexf", re.DOTALL),
     "read_graphml": re.compile(r"\s*<"),
     "parse_gml": re.compile(r"(\s*(Creator|Version|#).*\n)*\s*graph\s*\["),
-    "parse_pajek": re.compile(r"\s*\*(network|vertices)", re.IGNORECASE),
     "parse_multiline_adjlist": re.compile(r"(#.*\n)*(\S+ 0\n)*\S+ \d+\n\S+ \{"),
 }
+PAJEK = re.compile(r"(\s*%.*\n)*\s*\*(network|vertices)", re.IGNORECASE)
 BRACKETS = re.compile(r"\s*(\w+\s*=\s*)?([\w.]+\()?[\[{]")  # JSON, or what Python and MATLAB print
 PANDAS_HEADER = re.compile(r"0,1(,2)?\n(?!(?s:.*)^(0,1|1,0)\b)", re.MULTILINE)  # if no other line has that edge
 
@@ -49,7 +50,7 @@ def from_file(
     require(path, "topology", "file", "needs a path", "write topology=graph.txt")
     name = name or short_name(str(path))
     try:
-        return _read(Path(str(path)).expanduser().read_bytes(), Reading(form, directed), Path(str(path)).suffix)
+        return _read(Path(str(path)).expanduser().read_bytes(), Reading(form, directed), Path(str(path)))
     except OSError as error:
         problem = f"cannot be read as a file ({error.strerror})"
         raise ConfigError("topology", path, problem, "give the path of a graph, or a name such as ring") from None
@@ -58,29 +59,32 @@ def from_file(
 
 
 @lru_cache(maxsize=4)  # the runs of a sweep share their files
-def _read(content: bytes, reading: Reading, suffix: str) -> list[Links]:
+def _read(content: bytes, reading: Reading, path: Path) -> list[Links]:
     if content.startswith(b"\x1f\x8b"):
-        return _read(_parsed(gzip.decompress, content), reading, suffix)
+        return _read(_parsed(gzip.decompress, content), reading, path)
     if content.startswith((b"\x93NUMPY", b"PK\x03\x04", b"\x80")):
         return links_in(_parsed(_arrays, content), reading)
-    text = _decoded(content)
+    try:
+        text = decoded(content, path).rstrip("\x1a")
+    except ConfigError:
+        raise GraphError(f"is in an unknown format or encoding; {FORMATS}") from None
     if (lines := text.count("\n")) > MOST_LINES:
         raise GraphError(f"has {lines:,} lines, and the limit is {MOST_LINES:,}; use a graph with fewer edges")
     for reader, beginning in OF_NETWORKX.items():
         if beginning.match(text[:2000]):
             return links_in(_parsed(_with_networkx, reader, text, reading.directed))
+    if PAJEK.match(text[:2000]):
+        return [_parsed(_pajek, text, reading.directed)]
     if text.startswith("%%MatrixMarket"):
-        return links_in(_parsed(_matrix_market, text))
+        return links_in(_parsed(_matrix_market, text), reading)
     if BRACKETS.match(bare := re.sub(r"(?m)^[ \t]*(#|//|```).*", "", text)):
-        with contextlib.suppress(json.JSONDecodeError):
-            return links_in(json.loads(bare), reading)
-        return _of_printed(bare.strip(), reading)
-    if suffix == ".adjlist" and reading.form == "auto":
+        return links_in(_parsed(_literal, bare.strip()), reading)
+    if ".adjlist" in path.suffixes and reading.form == "auto":
         reading = Reading("neighbours", reading.directed)
     if reading.directed is None and re.search(r"(?m)^[^#<\n]*->", text):
         reading = Reading(reading.form, True)
     graphs = of_table(rows_of(text), reading)
-    if PANDAS_HEADER.match(text) and graphs[0].kind == EDGE_LIST:
+    if PANDAS_HEADER.match(text) and graphs[0].kind == "an edge list":
         return [graphs[0].remarking("line 1 is taken for an edge; if it is the header that pandas writes, delete it")]
     return graphs
 
@@ -95,26 +99,18 @@ def _parsed(parse: Any, *arguments: Any) -> Any:
         raise GraphError(f"cannot be read ({type(error).__name__}: {reason:.150}); {FORMATS}") from None
 
 
-def _decoded(content: bytes) -> str:
-    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    try:
-        text = content.decode("utf-16" if is_wide else "utf-8-sig")
-    except UnicodeDecodeError:
-        text = content.decode("cp1252", "replace")
-    if "\0" in text:
-        raise GraphError(f"is in an unknown format; {FORMATS}")
-    return re.sub(r"\r\n?", "\n", text).rstrip("\x1a")
-
-
 def _arrays(content: bytes) -> Any:
     """Load a file of numpy, scipy or torch. No code in it is run."""
     file = io.BytesIO(content)
     if content.startswith(b"\x93NUMPY"):
         return np.load(file, allow_pickle=False)
     names = zipfile.ZipFile(io.BytesIO(content)).namelist() if content.startswith(b"PK") else []
+    if {"format.npy", "shape.npy", "data.npy"} <= {*names}:
+        from scipy.sparse import load_npz
+
+        return load_npz(file)
     if names and all(name.endswith(".npy") for name in names):
-        arrays = dict(np.load(file, allow_pickle=False))
-        return _of_scipy(arrays) if {"format", "shape", "data"} <= arrays.keys() else arrays
+        return dict(np.load(file, allow_pickle=False))
     if "[Content_Types].xml" in names:
         raise GraphError("is a spreadsheet; save it as CSV")
     import torch
@@ -126,26 +122,10 @@ def _arrays(content: bytes) -> Any:
         raise GraphError(f"is damaged, or a pickle of more than tensors, which could run code; {FORMATS}") from None
 
 
-def _of_scipy(arrays: dict[str, Any]) -> Any:
-    if "indptr" in arrays:
-        lines = np.repeat(np.arange(len(arrays["indptr"]) - 1), np.diff(arrays["indptr"]))
-        places = (
-            (arrays["indices"], lines) if arrays["format"].item() in (b"csc", "csc") else (lines, arrays["indices"])
-        )
-    else:
-        places = arrays["row"], arrays["col"]
-    return of_sparse(arrays["shape"], places, arrays["data"])
-
-
 def _matrix_market(text: str) -> Any:
-    kind = text.partition("\n")[0].lower().split()
-    if "coordinate" not in kind:
-        raise GraphError(f"is a dense Matrix Market file; {FORMATS}")
-    (_, sizes), *entries = rows_of(text)
-    weights = {(int(i) - 1, int(j) - 1): float(weight[0]) if weight else 1.0 for _, (i, j, *weight) in entries}
-    listed = [*weights.items(), *(((j, i), w) for (i, j), w in weights.items() if i > j and "symmetric" in kind)]
-    indices = np.array([place for place, _ in listed], dtype=int).reshape(-1, 2).T
-    return of_sparse([*map(int, sizes[:2])], indices, [weight for _, weight in listed])
+    from scipy.io import mmread
+
+    return mmread(io.StringIO(text.rstrip() + "\n"))
 
 
 def _with_networkx(reader: str, text: str, directed: bool | None) -> Links:
@@ -160,19 +140,37 @@ def _with_networkx(reader: str, text: str, directed: bool | None) -> Links:
         kind = networkx.DiGraph if directed else networkx.Graph
         graph = networkx.parse_multiline_adjlist(iter(text.splitlines()), create_using=kind)
     else:
-        graph = getattr(networkx, reader)(io.StringIO(text.strip()) if reader.startswith("read") else text)
+        graph = getattr(networkx, reader)(io.StringIO(text.strip()))
     edges = [(i, j, float(weight)) for i, j, weight in graph.edges(data="weight", default=1)]
     return of_edges(edges, graph.is_directed() if directed is None else directed, "a graph", graph.nodes)
 
 
-def _of_printed(text: str, reading: Reading) -> list[Links]:
-    """Read a Python literal, or else take each innermost pair of square brackets for a row."""
-    try:
-        literal = ast.literal_eval(re.sub(r"^\w+\s*=\s*", "", text))
-    except (ValueError, SyntaxError, TypeError, MemoryError, RecursionError):
-        if "{" in text or text.count("[") != text.count("]"):
-            return links_in(_parsed(json.loads, text))
-        inner = re.findall(r"\[([^\[\]]*)\]", text)
-        rows = re.split(r"[;\n]", inner[0]) if len(inner) == 1 else inner
-        return of_table(rows_of("\n".join(" ".join(row.replace(",", " ").split()) for row in rows)), reading)
-    return links_in(literal, reading)
+def _pajek(text: str, directed: bool | None) -> Links:
+    """Read each section apart, because NetworkX gives all of them the direction of the first."""
+    import networkx
+
+    lines = [line.strip() for line in text.splitlines() if line.strip() and not line.lstrip().startswith("%")]
+    vertices, *sections = re.split(r"(?i)\n(?=\*(?!vertices))", "\n".join(lines))
+    count = int(vertices.lower().partition("*vertices")[2].split()[0])
+    check_limits(count, 0)
+    if vertices.splitlines()[-1].startswith("*"):  # labels are optional, but NetworkX needs them
+        vertices += "".join(f"\n{node} {node}" for node in range(1, count + 1))
+    nodes = networkx.parse_pajek(vertices).nodes
+    if len(nodes) < count:
+        raise GraphError("gives two vertices the same label; give each its own")
+    edges = []
+    for section in sections:
+        if (heading := section.split()[0].lower()) not in ("*arcs", "*edges", "*matrix"):
+            raise GraphError(f"has the section {heading}; save it with *Arcs, *Edges or *Matrix")
+        if heading == "*edges" and directed:
+            section = "*arcs" + section[len(heading) :]
+        graph = networkx.parse_pajek(f"{vertices}\n{section}")
+        edges += graph.to_directed().edges(data="weight", default=1)
+    return of_edges([(i, j, float(weight)) for i, j, weight in edges], directed is not False, "a graph", nodes)
+
+
+def _literal(text: str) -> Any:
+    """Read JSON, or a list or dict as Python prints it."""
+    with contextlib.suppress(json.JSONDecodeError):
+        return json.loads(text)
+    return ast.literal_eval(re.sub(r"^\w+\s*=\s*", "", text))

@@ -95,7 +95,7 @@ def _of_rows(rows: list[Any], reading: Reading, is_array: bool = False) -> list[
     is_square = all(len(row) == len(rows) for row in rows)
     if is_square and not is_array and not any(isinstance(each, str) for row in rows for each in row):
         return _of_array(np.array(rows, dtype=float), reading)
-    return of_table([(number, [*map(str, row)]) for number, row in enumerate(rows, 1)], reading, is_bare=True)
+    return of_table([(number, [*map(str, row)]) for number, row in enumerate(rows, 1)], reading)
 
 
 def _cell(value: Any) -> float | str:

@@ -1,8 +1,8 @@
-"""Decide whether rows of cells are matrices, edges or lists of neighbours, and read them as that."""
+"""Read rows of cells as matrices, edges or lists of neighbours. Rows that give two different graphs are refused."""
 
+import contextlib
 import re
-from collections.abc import Hashable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any, Literal
 
 import numpy as np
@@ -13,9 +13,8 @@ from distsgd.core.graphs.links import Edge, GraphError, Links, of_edges, of_matr
 Form = Literal["auto", "matrix", "edges", "neighbours"]
 SOURCE = re.compile(r"source|src|from|sender|start|(node|vertex|id)[ _]?[1au]", re.IGNORECASE)
 TARGET = re.compile(r"target|dst|dest(ination)?|to|receiver|end|(node|vertex|id)[ _]?[2bv]", re.IGNORECASE)
-WEIGHT = re.compile(r"w|weights?|value", re.IGNORECASE)
+WEIGHT = re.compile(r"w|value|(.*[ _])?weights?", re.IGNORECASE)
 TURN = re.compile(r"round|step|t|time([ _]?step)?|iter(ation)?|slot", re.IGNORECASE)
-EDGE_LIST = "an edge list"
 FOR_TURNS = "for graphs that take turns, write the columns source,target,round with that header"
 
 
@@ -27,245 +26,245 @@ class Reading:
     directed: bool | None = None
 
 
-def of_table(rows: list[Row], reading: Reading, is_bare: bool = False) -> list[Links]:
-    """Return the graphs in a table. One that `is_bare` comes from an array, so it has no counts."""
-    titles, body = _without_titles([(place, cells) for place, cells in rows if any(cells)])
-    if not body:
+def of_table(rows: list[Row], reading: Reading) -> list[Links]:
+    """Return the graphs in a table."""
+    titles, rows = _without_titles([(place, cells) for place, cells in rows if any(cells)])
+    if not rows:
         raise GraphError("is empty; write one edge per line, such as `0 1`, or a matrix")
-    skipped = [f"line {place} is taken for a header" for place, _ in titles]
-    if titles and _names_ends(titles[-1][1]) and reading.form == "auto":
-        reading = replace(reading, form="edges")
-    count, body = (None, body) if is_bare or (reading.form == "edges" and titles) else _without_count(body, reading)
-    matrices = None
-    if reading.form in ("auto", "matrix"):
-        matrices = _matrices([*titles[-1:], *body]) or _matrices(body)
-    if matrices and (reading.form == "matrix" or _are_plausible(matrices) or not _name_nodes(body)):
-        if count not in (None, len(matrices[0])):
-            raise GraphError(f"begins with the count {count}, but its matrix has {len(matrices[0])} columns")
-        return [of_matrix(W).remarking(*skipped) for W in matrices]
-    if reading.form == "matrix" or (reading.form == "auto" and (_is_labelled(titles, body) or not _name_nodes(body))):
-        raise _not_square([(place, cells[1:]) for place, cells in body] if _is_labelled(titles, body) else body)
-    return [links.remarking(*skipped) for links in _of_lines(titles, body, reading, count)]
+    header = titles[-1][1] if titles else []
+    first, *rest = ([*filter(None, cells)] for _, cells in rows)
+    is_count = len(first) == 1 and min(map(len, rest), default=0) > 1 and reading.form != "neighbours"
+    count = whole_number(first[0]) if is_count else None  # of the nodes, as decentralizepy writes it
+    rows = rows[1:] if count else rows
+    if _names_ends(header) and reading.form in ("auto", "edges"):
+        graphs = _of_edges(header, rows, reading)
+    else:
+        graphs = _only_reading(titles[-1:], rows, reading)
+    if count and count != len(graphs[0].sent):
+        raise GraphError(f"begins with the count {count}, but has {len(graphs[0].sent)} nodes; correct it")
+    return [links.remarking(*(f"line {place} is taken for a header" for place, _ in titles)) for links in graphs]
 
 
 def _without_titles(rows: list[Row]) -> tuple[list[Row], list[Row]]:
-    """Split off the lines down to a header that names its columns, or else the lines of words above the numbers."""
-    for at, (_, cells) in enumerate(rows[:5]):
-        if any(number(cell) is not None for cell in cells):
-            break
-        if _names_ends(cells) or not cells[0]:
+    """Split off the first lines of words, down to the header. A line that names a node is no title."""
+    is_numbered = bool(rows) and number(rows[-1][1][0] or "0") is not None
+    titles = 0
+    for at, (_, cells) in enumerate(rows[:10]):
+        words = [cell for cell in cells if cell and number(cell) is None]
+        has_node = not {*words}.isdisjoint(cell for _, other in rows if other is not cells for cell in other[:2])
+        if _names_ends(cells) and (not has_node or any(map(WEIGHT.fullmatch, cells))):
             return rows[: at + 1], rows[at + 1 :]
-    first = next((at for at, (_, cells) in enumerate(rows) if any(number(each) is not None for each in cells[:2])), 0)
-    is_numeric = all(number(cells[0] or "0") is not None for _, cells in rows[first:])
-    return (rows[:first], rows[first:]) if is_numeric else ([], rows)
+        has_number = any(number(cell) is not None for cell in (cells[:2] if is_numbered else cells))
+        if titles == at < len(rows) - 1 and words and not has_node and not has_number:
+            is_below_header = at and len([*filter(None, rows[at - 1][1])]) == len(words) == len(rows[-1][1])
+            titles += is_numbered or not is_below_header
+    return rows[:titles], rows[titles:]
 
 
 def _names_ends(header: list[str]) -> bool:
     """Return whether a header has columns for the two ends of an edge."""
-    return any(map(SOURCE.fullmatch, header)) and any(map(TARGET.fullmatch, header))
+    are_words = all(number(cell) is None for cell in header)
+    return are_words and any(map(SOURCE.fullmatch, header)) and any(map(TARGET.fullmatch, header))
 
 
-def _is_labelled(titles: list[Row], rows: list[Row]) -> bool:
-    """Return whether the header has an empty corner above names, as that of a matrix does."""
-    return bool(titles) and not titles[-1][1][0] and number(rows[0][1][0]) is None
+def _only_reading(titles: list[Row], rows: list[Row], reading: Reading) -> list[Links]:
+    """Return the graphs of the one form that fits the rows."""
+    header = titles[0][1] if titles else []
+    square = _square([*titles, *rows]) or _square(rows)
+    if reading.form == "matrix" or (reading.form == "auto" and _is_matrix(rows, square)):
+        if not square:
+            raise _not_square(rows)
+        return [of_matrix(W) for W in _numbers(square).reshape(-1, len(square[0][1]), len(square[0][1]))]
+    if reading.form == "edges":
+        return _of_edges(header, rows, reading)
+    lists = [[*filter(None, cells)] for _, cells in rows]
+    by_place = _neighbours_by_place(lists)
+    by_name = {node: others for node, *others in lists}
+    are_lists = len(by_name) == len(lists) and all(len({*cells}) == len(cells) for cells in lists)
+    are_lists = are_lists and all(other in by_name for others in by_name.values() for other in others)
+    if reading.form == "neighbours" or (are_lists and _is_mutual(by_name)):
+        return [_of_neighbours(by_place or lists, reading)]
+    if not by_place and (not are_lists or {*map(len, lists)} == {2}):
+        return _of_edges(header, rows, reading)
+    neighbours = _of_neighbours(by_place or lists, reading)
+    edges = neighbours
+    with contextlib.suppress(GraphError):
+        [edges, *_] = _of_edges(header, rows, Reading("edges", reading.directed))
+    if [*map(set, edges.peers)] != [*map(set, neighbours.peers)]:
+        remedy = "add topology.form=edges or topology.form=neighbours for a file, or give a NetworkX graph in Python"
+        raise GraphError(f"has rows that may be edges or lists of neighbours, which give different graphs; {remedy}")
+    return [neighbours]
 
 
-def _without_count(rows: list[Row], reading: Reading) -> tuple[int | None, list[Row]]:
-    """Split off a first line with the number of nodes, which the number of edges may follow."""
-    (place, first), *rest = [(place, [cell for cell in cells if cell]) for place, cells in rows]
-    counts = [whole_number(cell) for cell in first[:3]]
-    if not rest or not counts[0] or reading.form == "neighbours":
-        return None, rows
-    if len(first) == 1 and all(len(cells) > 1 for _, cells in rest):
-        return counts[0], rows[1:]
-    if counts[1:] != [len(rest)] or len(rest) < 2 or reading.form == "edges":
-        return None, rows
-    if counts[0] == counts[1]:  # as an edge, it would join a node to itself
-        return counts[0], rows[1:]
-    if counts[0] == len({cell for _, cells in rest for cell in cells[:2]}):
-        problem = f"line {place}, `{' '.join(first)}`, may be an edge or the numbers of nodes and edges"
-        raise GraphError(f"{problem}; add topology.form=edges if it is an edge, or else put # before it")
-    return None, rows
-
-
-def _matrices(rows: list[Row]) -> list[Any]:
-    """Return the square matrices in the rows, one below the other. A single one may have a header or an index."""
-    table = [cells for _, cells in rows]
+def _square(rows: list[Row]) -> list[Row]:
+    """Return the cells of square matrices, one below the other, or []. A single one may have a header or an index."""
     for has_header, has_index in ((True, True), (True, False), (False, True), (False, False)):
-        body = table[has_header:]
-        n = len(table[-1]) - has_index
-        if not n or not body or any(len(cells) != n + has_index for cells in body):
+        body = rows[has_header:]
+        n = len(rows[-1][1]) - has_index
+        if not n or not body or any(len(cells) != n + has_index for _, cells in body):
             continue
         if len(body) % n or ((has_header or has_index) and (len(body) != n or n < 2)):
             continue
-        header = table[0][-n:] if has_header else None
-        index = [cells[0] for cells in body] if has_index else None
-        if not _are_labels(table[0][:-n] if has_header else [], header, index, n):
+        corner, header = (rows[0][1][:-n], rows[0][1][-n:]) if has_header else ([], [])
+        index = [cells[0] for _, cells in body] if has_index else []
+        if len(corner) > has_index or any(number(cell) is not None for cell in corner):
             continue
-        if (values := _numbers([cells[has_index:] for cells in body])) is not None:
-            is_shuffled = header and index and {*header} == {*index} and header != index
-            order = [header.index(name) for name in index] if header and index and is_shuffled else slice(None)
-            return [*values[:, order].reshape(-1, n, n)]
+        if header and sorted(header) == sorted({*index}):
+            columns = [header.index(name) + 1 for name in index]
+            return [(place, [cells[column] for column in columns]) for place, cells in body]
+        if all(_are_labels(each, n) for each in (header, index) if each) and (header or not index or _is_index(index)):
+            return [(place, cells[has_index:]) for place, cells in body]
     return []
 
 
-def _are_labels(corner: list[str], header: list[str] | None, index: list[str] | None, n: int) -> bool:
-    """Return whether these cells name the columns and rows. Numbers must count them, or be the same for both."""
-    if len(corner) > (index is not None) or any(number(cell) is not None for cell in corner):
+def _are_labels(cells: list[str], n: int) -> bool:
+    """Return whether these are n different names, or numbers that count to n."""
+    numbers = [number(cell) for cell in cells]
+    return len({*cells} - {""}) == n and ({*numbers} == {None} or numbers in ([*range(n)], [*range(1, n + 1)]))
+
+
+def _is_index(labels: list[str]) -> bool:
+    """Return whether labels without a header are an index. Two numbers are rather the sources of two edges."""
+    return len(labels) > 2 or number(labels[0]) is None
+
+
+def _is_matrix(rows: list[Row], square: list[Row]) -> bool:
+    """Return whether the rows hold weights, where edges and lists of neighbours would have nodes."""
+    firsts = {cell for _, cells in rows for cell in cells[:2] if number(cell) is not None and not is_missing(cell)}
+    if any(whole_number(cell) is None or cell[0] == "-" for cell in firsts):
+        return True
+    last = rows[-1][1]
+    if len(last) > 3 and all(number(cell or "0") in (0, 1) for cell in last[1:]):
+        return True
+    values = np.array([[number(cell or "0") for cell in cells] for _, cells in square], dtype=float)  # words are NaN
+    if np.isnan(values).sum() * 2 >= values.size:
         return False
-    for labels in (each for each in (header, index) if each is not None):
-        numbers = [number(cell) for cell in labels]
-        counts = numbers in ([*range(n)], [*range(1, n + 1)]) and (n > 2 or header is not None)
-        is_named = all(labels) and {*numbers} == {None}
-        if len({*labels}) != n or not (counts or is_named or {*(header or ())} == {*(index or ())}):
-            return False
-    return True
-
-
-def _numbers(table: list[list[str]]) -> Any:
-    """Return the cells as an array in which empty ones are 0, or None if one is no number."""
-    try:
-        return np.array(table, dtype=float)
-    except ValueError:
-        values = [[number(cell or "0") for cell in cells] for cells in table]
-        return None if any(None in row for row in values) else np.array(values)
-
-
-def _are_plausible(matrices: Sequence[Any]) -> bool:
-    """Tell matrices from edges that happen to fill a square. Those have nodes above 1, in no symmetric pattern."""
-    if len(matrices[0]) == 3 and all(not (W[:, :2] % 1).any() and (W[:, 2] % 1).all() for W in matrices):
-        return False  # two columns of nodes, and one of weights
-    return all(W.max() <= 1 or (len(W) > 2 and (W == W.T).all() and not W.trace()) for W in matrices)
-
-
-def _name_nodes(rows: list[Row]) -> bool:
-    """Return whether the rows begin with nodes, which are names or whole numbers, rather than with weights."""
-    cells = {cell for _, cells in rows for cell in cells[:2] if not is_missing(cell)}
-    is_wide = len(rows[-1][1]) > 3 and len({cells[0] for _, cells in rows}) < len(rows)
-    if is_wide and all(number(cell) in (0, 1) for cell in rows[-1][1]):
+    if number(last[0]) is None or len(last) > len(square[0][1]):  # it has an index
+        return number(last[0]) is None or not rows[0][1][0] or np.nanmax(values) <= 1 or _is_undirected(values)
+    if len(last) == 3 and (values[:, 2] % 1).all():  # two nodes, and a weight
         return False
-    return all(number(cell) is None or (whole_number(cell) is not None and cell[0] != "-") for cell in cells)
+    return bool(np.nanmax(values) <= 1) or _is_undirected(values)
+
+
+def _is_undirected(values: Any) -> bool:
+    """Return whether these are the adjacency matrices of undirected graphs with three nodes or more."""
+    n = values.shape[1]
+    return n > 2 and all((W == W.T).all() and not W.trace() for W in values.reshape(-1, n, n))
+
+
+def _numbers(rows: list[Row]) -> Any:
+    """Return the cells as an array, in which empty ones are 0."""
+    with contextlib.suppress(ValueError):
+        return np.array([cells for _, cells in rows], dtype=float)
+    for place, cells in rows:
+        if words := [cell for cell in cells if number(cell or "0") is None]:
+            raise GraphError(f"has `{words[0]}` in line {place}, which is no number; correct it")
+    return np.array([[number(cell or "0") for cell in cells] for _, cells in rows])
 
 
 def _not_square(rows: list[Row]) -> GraphError:
+    has_index = number(rows[-1][1][0] or "0") is None
+    rows = [
+        (place, cells[has_index:]) for place, cells in rows if any(number(cell) is not None for cell in cells)
+    ] or rows
     width = len(rows[0][1])
     for place, cells in rows:
         if len(cells) != width:
             return GraphError(f"has {len(cells)} values in line {place}, but {width} in line {rows[0][0]}; correct it")
-    for place, cells in rows[::-1]:
-        if words := [cell for cell in cells[::-1] if number(cell or "0") is None]:
-            return GraphError(f"has `{words[0]}` in line {place}, which is no number; correct it")
     return GraphError(f"has {len(rows)} rows of {width} values, which is no square matrix and no list of edges")
 
 
-def _of_lines(titles: list[Row], rows: list[Row], reading: Reading, count: int | None) -> list[Links]:
-    """Read a table whose lines are edges, or nodes with their neighbours. A column may give each edge its round."""
-    header = titles[-1][1] if titles else []
-    remarks = []
-    if reading.form != "neighbours" and not header and _is_header(rows):
-        remarks.append(f"line {rows[0][0]} is taken for a header")
-        header = rows[0][1]
-        rows = rows[1:]
+def _neighbours_by_place(lists: list[list[str]]) -> list[list[str]]:
+    """If row i lists the neighbours of node i, who all list it too, return each row after its node. Else return []."""
+    numbers = [[str(whole_number(cell)) for cell in cells] for cells in lists]
+    for first in (0, 1):
+        neighbours = {str(node): others for node, others in enumerate(numbers, first)}
+        if _is_mutual(neighbours) and all(
+            len({*others} - {node}) == len(others) for node, others in neighbours.items()
+        ):
+            return [[node, *others] for node, others in neighbours.items()]
+    return []
+
+
+def _is_mutual(neighbours: dict[str, list[str]]) -> bool:
+    return all(node in neighbours.get(other, ()) for node, others in neighbours.items() for other in others)
+
+
+def _of_neighbours(lists: list[list[str]], reading: Reading) -> Links:
+    edges: list[Edge] = [(node, other, 1.0) for node, *others in lists for other in others]
+    links = of_edges(edges, bool(reading.directed), "a list of neighbours", [cells[0] for cells in lists])
+    return links.remarking(*_on_direction(edges, reading))
+
+
+def _of_edges(header: list[str], rows: list[Row], reading: Reading) -> list[Links]:
+    """Read one edge from each row. A column may give each edge its round."""
     if _names_ends(header):
-        turns, choices = _by_columns(header, rows)
-        remarks += choices
+        turns, remarks = _by_columns(header, rows)
     else:
         has_index = header[:1] == [""]
-        turns = [[(place, cells[has_index:]) for place, cells in rows]]
-    turns = [[(place, [*filter(None, cells)]) for place, cells in turn if any(cells)] for turn in turns]
-    rows = [row for turn in turns for row in turn]
-    if len(turns) == 1 and rows and rows[-1][0] - rows[0][0] >= len(rows):
-        remarks.append(f"its blocks of lines are merged into one fixed graph; {FOR_TURNS}")
-    if reading.form == "neighbours" or (reading.form == "auto" and _list_neighbours(rows)):
-        kind = "a list of neighbours"
-        graphs: list[list[Edge]] = [[(cells[0], other, 1.0) for _, cells in rows for other in cells[1:]]]
-        nodes: list[Hashable] = [cells[0] for _, cells in rows]
-    else:
-        kind = EDGE_LIST
-        graphs = [[_edge(*row) for row in turn] for turn in turns]
-        nodes = []
+        rows = [(place, [*filter(None, cells[has_index:])]) for place, cells in rows]
+        turns, remarks = [rows], []
+        if reading.form == "auto":
+            _refuse_doubtful(header[has_index:], rows)
+    graphs = [[_edge(place, [*filter(None, cells)]) for place, cells in turn] for turn in turns]
     edges = [edge for graph in graphs for edge in graph]
-    if any(edge[2] < 1 for edge in edges) and (bare := [place for place, cells in rows if len(cells) == 2]):
+    bare = [place for turn in turns for place, cells in turn if not any(cells[2:])]
+    if bare and any(weight < 1 for _, _, weight in edges):
         raise GraphError(f"has no weight in line {bare[0]}, although other edges have one; add it")
-    if not header and any(edge[2] == 0 for edge in edges):
-        remarks.append(f"its third column is taken for weights; {FOR_TURNS}")
-    pairs = {edge[:2] for edge in edges if edge[0] != edge[1]}
-    if reading.directed is None and any((j, i) not in pairs for i, j in pairs):
-        remarks.append("links go both ways, unless you add topology.directed=true")
-    nodes = [*dict.fromkeys([*nodes, *_counted(count, edges), *(node for edge in edges for node in edge[:2])])]
-    return [of_edges(graph, bool(reading.directed), kind, nodes).remarking(*remarks) for graph in graphs]
+    if len(turns) == 1 and rows[-1][0] - rows[0][0] >= len(rows):
+        remarks.append(f"its blocks of lines are merged into one fixed graph; {FOR_TURNS}")
+    remarks += _on_direction(edges, reading)
+    nodes = [*dict.fromkeys(node for edge in edges for node in edge[:2])]
+    return [of_edges(graph, bool(reading.directed), "an edge list", nodes).remarking(*remarks) for graph in graphs]
 
 
-def _is_header(rows: list[Row]) -> bool:
-    """Return whether the first row names the columns of edges between named nodes."""
-    (_, first), *rest = rows
-    if not rest or not first[0]:
-        return bool(rest)
-    are_words = len(first) > 1 and all(number(cell) is None for cell in first)
-    return are_words and {*first}.isdisjoint(cell for _, cells in rest for cell in cells)
+def _refuse_doubtful(header: list[str], rows: list[Row]) -> None:
+    """Refuse a first line that may be no edge, and a third column that may hold no weights."""
+    (place, first), *rest = rows
+    nodes = {cell for _, cells in rest for cell in cells[:2]}
+    if len(rest) > 1 and [*map(whole_number, first)] == [len(nodes), len(rest)]:
+        problem = f"line {place}, `{' '.join(first)}`, may be an edge or the numbers of nodes and edges"
+        raise GraphError(f"{problem}; add topology.form=edges if it is an edge, or else put # before it")
+    third = {number(cells[2]) for _, cells in rows if len(cells) == 3} - {None}
+    name = header[2] if len(header) == 3 else ""
+    may_be_rounds = 0 in third and all(whole_number(value) is not None for value in third)
+    if not WEIGHT.fullmatch(name) and (may_be_rounds or (name and any(value and value < 1 for value in third))):
+        remedy = "add topology.form=edges if it does, or else write a header that begins with source,target"
+        raise GraphError(f"has a third column that may or may not hold weights; {remedy}")
 
 
 def _by_columns(header: list[str], rows: list[Row]) -> tuple[list[list[Row]], list[str]]:
     """Return the source, the target and the weight of each row, by round. Also say what the other columns became."""
+    for place, cells in rows:
+        if any(cells[len(header) :]):
+            raise GraphError(f"has more values in line {place} than its header has names; name every column")
     columns = {name: ["".join(cells[at : at + 1]) for _, cells in rows] for at, name in enumerate(header) if name}
     ends = [columns.pop(next(filter(each.fullmatch, columns))) for each in (SOURCE, TARGET)]
-    for (place, cells), *nodes in zip(rows, *ends, strict=True):
-        if not all(nodes):
-            raise GraphError(f"lacks a node in line {place}, `{' '.join(cells)}`; an edge needs two")
-    remarks = []
-    rounds: list[int | None] = [0] * len(rows)
     counting = (name for name in filter(TURN.fullmatch, columns) if None not in map(whole_number, columns[name]))
-    if name := next(counting, None):
-        rounds = [*map(whole_number, columns.pop(name))]
-        remarks.append(f"each value of its column {name} gives one graph")
-    weights = [""] * len(rows)
-    if name := _weight_column(columns):
-        weights = columns.pop(name)
-        remarks.append(f"its column {name} is taken for the weights")
-    remarks += [f"its column {name} is ignored" for name in columns]
+    turn_name = next(counting, "")
+    weight_name = min(filter(WEIGHT.fullmatch, columns), key=lambda name: name.lower() != "weight", default="")
+    rounds = columns.pop(turn_name, [""] * len(rows))
+    weights = columns.pop(weight_name, [""] * len(rows))
     turns: dict[int, list[Row]] = {}
-    for (place, _), turn, *cells in zip(rows, rounds, *ends, weights, strict=True):
-        turns.setdefault(turn or 0, []).append((place, cells))
-    return [turns[turn] for turn in sorted(turns)], remarks
-
-
-def _weight_column(columns: dict[str, list[str]]) -> str | None:
-    """Return the column that is called the weight, or else the only one that holds shares."""
-    values = {name: {*map(number, cells)} for name, cells in columns.items() if not TURN.fullmatch(name)}
-    shares = [name for name, own in values.items() if own - {0, 1} and all(x is not None and 0 <= x <= 1 for x in own)]
-    return next(filter(WEIGHT.fullmatch, columns), shares[0] if len(shares) == 1 else None)
-
-
-def _list_neighbours(rows: list[Row]) -> bool:
-    """Return whether each node has one row, which holds its neighbours."""
-    neighbours = {cells[0]: cells[1:] for _, cells in rows}
-    widths = {len(cells) for _, cells in rows}
-    are_distinct = len(neighbours) == len(rows) and all(len({*cells}) == len(cells) for _, cells in rows)
-    if widths == {2} or not are_distinct or any(each not in neighbours for row in neighbours.values() for each in row):
-        return False
-    is_mutual = all(node in neighbours[each] for node, row in neighbours.items() for each in row)
-    if widths == {3} and not is_mutual and all(number(cells[2]) is not None for _, cells in rows):
-        problem = "has lines of three numbers, which may be edges with weights or nodes with two neighbours"
-        raise GraphError(f"{problem}; add topology.form=edges or topology.form=neighbours")
-    return True
+    for (place, cells), turn, source, target, weight in zip(rows, rounds, *ends, weights, strict=True):
+        if not source or not target:
+            raise GraphError(f"lacks a node in line {place}, `{' '.join(cells)}`; an edge needs two")
+        turns.setdefault(whole_number(turn) or 0, []).append((place, [source, target, weight]))
+    remarks = [f"each value of its column {turn_name} gives one graph"] if turn_name else []
+    remarks += [f"its column {weight_name} is taken for the weights"] if weight_name else []
+    return [turns[turn] for turn in sorted(turns)], remarks + [f"its column {name} is ignored" for name in columns]
 
 
 def _edge(place: int, cells: list[str]) -> Edge:
     weight = number(cells[2]) if cells[2:] else 1.0
     if len(cells) not in (2, 3) or weight is None:
         problem = f"line {place}, `{' '.join(cells):.60}`, is no edge, which has two nodes and may have a weight"
-        remedy = "put quotes around names with spaces, or add topology.form=neighbours if it lists a node's neighbours"
+        remedy = "put quotes around names with spaces, or add topology.form=neighbours or topology.form=matrix"
         raise GraphError(f"{problem}; {remedy}")
     return cells[0], cells[1], weight
 
 
-def _counted(count: int | None, edges: list[Edge]) -> list[str]:
-    """Return the nodes that the count in the first line adds to those of the edges."""
-    names = {node for edge in edges for node in edge[:2]}
-    if count is None or count == len(names):
-        return []
-    numbers = {whole_number(name) for name in names}
-    for first in (0, 1):
-        if count < 10**6 and numbers <= {*range(first, first + count)}:
-            return [*map(str, range(first, first + count))]
-    raise GraphError(f"begins with the count {count}, but its edges have {len(names)} nodes; correct it")
+def _on_direction(edges: list[Edge], reading: Reading) -> list[str]:
+    pairs = {edge[:2] for edge in edges}
+    is_open = reading.directed is None and any((j, i) not in pairs for i, j in pairs)
+    return ["links go both ways, unless you add topology.directed=true"] if is_open else []
