@@ -121,7 +121,7 @@ class Machines(contextlib.ExitStack):
 
         A run has a growing batch, unless a flag or another machine has split it.
         """
-        if "--batch" not in flags and not any("--batch split" in each.output for each in self.all):
+        if "--batch" not in flags and not any("--batch split:" in each.output for each in self.all):
             flags = *flags, "--batch", "grow"
         machine = on or self.add()
         before = machine.output.count("this is machine")
