@@ -176,6 +176,22 @@ class Worker(Protocol):
     def quota(self) -> float | None:
         """This worker's fraction of the step's samples, or None for equal parts. Read it after the gradient."""
 
+    @property
+    def samples(self) -> int:
+        """The training samples of the client whose mini-batch came last. It is 1 in a user's own loop."""
+
+    @property
+    def weight(self) -> float:
+        """That number over its mean among the workers. So the mean of `weight * x` is weighted by samples."""
+
+    @property
+    def clients(self) -> int:
+        """The number of clients that this worker hosts. Without the setting `clients`, it is its only one."""
+
+    @property
+    def client(self) -> Tensor:
+        """The last mini-batch's client among these, as a tensor of shape (1,). Use it to pick a row of a matrix."""
+
     def skip(self) -> None:
         """Skip the next mini-batch. The schedule advances as if a step had been taken."""
 

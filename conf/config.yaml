@@ -24,6 +24,7 @@ gpus_per_node: null        # processes per node; null: 1 locally, launcher.gpus_
 epochs: 10
 steps: null                # the length of the run in iterations, instead of epochs
 tokens: null               # the length of the run in tokens, instead of epochs
+clients: null              # the shards of federated learning; each worker draws one in a round; null: one for each worker
 batch_size: null           # per GPU (per process on a CPU); null: min(32, training samples // (8 x total GPUs))
 seed: 0
 device: auto               # auto | cpu | cuda

@@ -35,6 +35,7 @@
   tuning.refine: 0
   tuning.key: null
   tuning.trial: false
+  clients: null
 algorithm/allreduce:
   _target_: algorithms.allreduce.AllReduce
   worker: node
@@ -1923,3 +1924,25 @@ compression/rotated:
   feedback: true
 model/strided_cnn_bn:
   _target_: models.strided_cnn_bn
+algorithm/fedavg:
+  _target_: algorithms.federated.FedAvg
+  worker: gpu
+  period: 8
+  momentum: reset
+  weighted: true
+  global_rate: 1.0
+algorithm/fedprox:
+  _target_: algorithms.federated.FedProx
+  worker: gpu
+  period: 8
+  momentum: reset
+  weighted: true
+  global_rate: 1.0
+  mu: 0.01
+algorithm/scaffold:
+  _target_: algorithms.federated.Scaffold
+  worker: gpu
+  period: 8
+  momentum: reset
+  weighted: false
+  global_rate: 1.0

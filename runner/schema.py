@@ -81,6 +81,7 @@ class Schema:
     gpus_per_node: int | None = None
     epochs: int = 10
     steps: Count = None
+    clients: int | None = None
     tokens: Count = None
     batch_size: int | None = None
     seed: int = 0
@@ -218,6 +219,7 @@ class Settings(_Attributes, dict[str, Any]):
     nodes: int
     epochs: float  # may be a fraction if `steps` or `tokens` gives the length
     steps: int | None = None
+    clients: int | None = None
     tokens: int | None = None
     seed: int
     device: str

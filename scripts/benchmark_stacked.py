@@ -32,6 +32,7 @@ CPU = torch.device("cpu")
 COMMON = "launcher=simulated launcher.threads=1 gpus_per_node=1 device=cpu evaluation.every_steps=1M"
 PLAIN = f"optimizer=plain_sgd optimizer.lr={RATE} optimizer.weight_decay=0 schedule=constant"
 RING, LOCAL = f"algorithm=dpsgd topology=ring {PLAIN}", f"algorithm=local_sgd algorithm.period={PERIOD} {PLAIN}"
+FEDERATED = f"algorithm=fedavg algorithm.period={PERIOD} algorithm.weighted=false clients=1000 nodes=10 {PLAIN}"
 FASHION = "dataset=fashion_mnist dataset.test_samples=100"
 WIDE = f"{FASHION} model.hidden=[200,200]"
 WORKS = {  # the settings, the steps that the long run adds, and the fastest library that can do the work
@@ -41,6 +42,8 @@ WORKS = {  # the settings, the steps that the long run adds, and the fastest lib
     "784-200-200-10, ring of 16": (f"{RING} {WIDE} nodes=16 batch_size=32", 400, "decent-bench"),
     "784-200-200-10, local SGD, 100": (f"{LOCAL} {WIDE} nodes=100 batch_size=10", 192, "FedJAX"),
     "LeNet, local SGD, 16": (f"{LOCAL} {FASHION} model=lenet nodes=16 batch_size=32", 120, "pfl"),
+    "tiny MLP, FedAvg, 10 of 1,000": (f"{FEDERATED} batch_size=10", 1600, "FedJAX"),
+    "LeNet, FedAvg, 10 of 1,000": (f"{FEDERATED} {FASHION} model=lenet batch_size=10", 400, "pfl"),
     "held out: SGP with momentum, 32": ("algorithm=sgp nodes=32", 320, None),
     "held out: Hier-AVG, Dirichlet, 16": ("algorithm=hier_avg algorithm.S=4 sampling=dirichlet nodes=16", 640, None),
     "held out: DiLoCo, 784-64-10, 8": (f"algorithm=diloco {FASHION} nodes=8", 640, None),

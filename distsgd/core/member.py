@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, ClassVar, Protocol, TypeVar, cast
+from typing import Any, ClassVar, NamedTuple, Protocol, TypeVar, cast
 
 import torch
 
@@ -50,6 +50,15 @@ class Rounds(Protocol):
     def end(self, dtype: torch.dtype) -> None: ...
 
 
+class Client(NamedTuple):
+    """Whose samples a worker trains on. `algorithms.worker.Worker` documents these numbers."""
+
+    number: int = 0
+    hosted: int = 1
+    samples: int = 1
+    weight: float = 1.0
+
+
 class Clock(Protocol):
     def now(self) -> float:
         """Return the seconds of training so far."""
@@ -82,6 +91,7 @@ class Member(ABC):
         self.step = 0  # progress in mini-batches per worker; a server follows the furthest worker it has heard from
         self.last_lr = 0.0
         self.quota: float | None = None  # whoever splits a step's samples sets it before that step
+        self.clients_at: Callable[[int], Sequence[Client]] | None = None  # those of all workers, by draw
         self.exchanges = 0
         self.gradients = 0  # mini-batches used from the queue
         self._reserved_batch: int | None = None
@@ -161,6 +171,28 @@ class Member(ABC):
     @property
     def epoch(self) -> float:
         return self.step / self.per_epoch
+
+    @property
+    def _client(self) -> Client:
+        if self.clients_at is None or self.is_server:
+            return Client()
+        return self.clients_at(max(0, self.step - 1))[self.rank]
+
+    @property
+    def samples(self) -> int:
+        return self._client.samples
+
+    @property
+    def weight(self) -> float:
+        return self._client.weight
+
+    @property
+    def clients(self) -> int:
+        return self._client.hosted
+
+    @property
+    def client(self) -> torch.Tensor:
+        return torch.tensor([self._client.number], device="cpu")
 
     def random(self, purpose: str, *keys: int) -> random.Random:
         return random.Random(stream_seed(self.seed, purpose, *keys))

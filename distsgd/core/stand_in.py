@@ -23,7 +23,9 @@ class StandIn:
     def numel(self) -> int:
         return self.LENGTH
 
-    def __getitem__(self, place: slice) -> StandIn:
+    def __getitem__(self, place: slice | Tensor) -> StandIn:
+        if isinstance(place, Tensor):  # a client's row
+            return self
         return StandIn(self.share * len(range(self.LENGTH)[place]) / self.LENGTH)
 
     def __setitem__(self, place: slice, part: object) -> None:

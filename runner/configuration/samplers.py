@@ -6,15 +6,18 @@ from collections.abc import Iterator, Mapping
 import torch
 from torch import Tensor
 
+from distsgd.algorithms.allreduce import AllReduce
+from distsgd.algorithms.blocks import Blocks
 from distsgd.core.conf import names
 from distsgd.core.conf.build import build, locate
+from distsgd.runner.data.clients import Clients
 from distsgd.runner.data.fingerprint import of_tensors
 from distsgd.runner.data.sampling import OwnShards, Sampler
 from distsgd.runner.data.scored import Renumbered
 from distsgd.runner.data.splits import WorkerShards, checked_shards
 from distsgd.runner.errors import require
 from distsgd.runner.identity import chosen
-from distsgd.runner.randomness import kept_generators, seed_generators
+from distsgd.runner.randomness import generator, kept_generators, seed_generators
 from distsgd.runner.schema import Config
 from distsgd.runner.users_errors import refusing
 
@@ -22,20 +25,40 @@ from distsgd.runner.users_errors import refusing
 def sampler_of(config: Config, labels: Tensor, kept: Tensor | None = None) -> Sampler:
     """Return the sampler for a training set with these labels, or for only its samples with the numbers `kept`."""
     given = {"seed": config.seed, "ranks": config.ranks, "batch_size": config.batch_size}
-    if not _is_split(config):
+    if not _is_split(config) and config.clients is None:
         with kept_generators(), refusing("sampling", chosen(config, "sampling"), "fails"):
             seed_generators(config.seed, "split")
             sampler: Sampler = build(config.sampling, "sampling", labels if kept is None else labels[kept], **given)
         return sampler if kept is None else Renumbered(sampler, kept)
     shards = _shards(config, labels)
-    if kept is None:
-        return WorkerShards(labels, **given, shards=shards)
-    is_kept = torch.zeros(len(labels), dtype=torch.bool).index_fill_(0, kept, True)
-    shards = [shard[is_kept[shard]] for shard in shards]  # the split saw all labels, because it may come from a file
-    problem = "gives a worker only samples that the validation takes"
-    remedy = "give each worker more, or lower tuning.validation"
-    require(all(map(len, shards)), "sampling", chosen(config, "sampling"), problem, remedy)
-    return WorkerShards(labels[kept], **given, shards=shards)
+    if kept is not None:
+        is_kept = torch.zeros(len(labels), dtype=torch.bool).index_fill_(0, kept, True)
+        shards = [each[is_kept[each]] for each in shards]  # the split saw all labels, because it may come from a file
+        problem = "gives a worker only samples that the validation takes"
+        remedy = "give each worker more, or lower tuning.validation"
+        require(all(map(len, shards)), "sampling", chosen(config, "sampling"), problem, remedy)
+        labels = labels[kept]
+    if config.clients:
+        return Clients(labels, **given, shards=shards, workers=config.workers, period=config.algorithm.get("period", 1))
+    return WorkerShards(labels, **given, shards=shards)
+
+
+def _check_clients(config: Config, clients: int, samples: int) -> None:
+    workers = config.workers
+    problem = f"must be a multiple of the {workers} workers, which take one client each in a round"
+    require(clients > 0 and clients % workers == 0, "clients", clients, problem, "change it, or nodes")
+    require(clients <= samples, "clients", clients, f"must be at most the {samples:,} training samples")
+    method = locate(config.algorithm.get("_target_"), "algorithm")
+    has_rounds = isinstance(method, type) and issubclass(method, Blocks | AllReduce)
+    problem = "needs a method whose workers begin each round with the same model"
+    require(has_rounds, "clients", clients, problem, "use one such as algorithm=fedavg")
+
+
+def _shards_of_sampler(config: Config, labels: Tensor, clients: int) -> list[Tensor]:
+    """A sampler without shards stands for equal, random ones."""
+    sampler = build(config.sampling, "sampling", labels, seed=config.seed, ranks=clients, batch_size=1)
+    order = torch.randperm(len(labels), generator=generator(config.seed, "shards"))
+    return [*getattr(sampler, "shards", order.tensor_split(clients))]
 
 
 def split_fingerprint(config: Config, labels: Tensor) -> str | None:
@@ -56,6 +79,11 @@ def _is_split(config: Config) -> bool:
 
 
 def _shards(config: Config, labels: Tensor) -> list[Tensor]:
+    count = config.clients or config.workers
+    if config.clients is not None:
+        _check_clients(config, config.clients, len(labels))
+    if not _is_split(config):
+        return _shards_of_sampler(config, labels, count)
     name = chosen(config, "sampling")
     parameters = _parameters(config)
     problem = f"takes ({', '.join(parameters)}), but a split takes the labels and `workers`"
@@ -64,17 +92,19 @@ def _shards(config: Config, labels: Tensor) -> list[Tensor]:
     own = node.pop("seed", None)
     require(own is None or (type(own) is int and own >= 0), "sampling.seed", own, "must be 0 or more, or null")
     seed = config.seed if own is None else own
-    arguments = {"workers": config.workers} | ({"seed": seed} if "seed" in parameters else {})
+    arguments = {"workers": count} | ({"seed": seed} if "seed" in parameters else {})
     with kept_generators(), refusing("sampling", name, "fails"):
         seed_generators(seed, "split")  # every process must get the same split, whatever it draws from
         returned = build(node, "sampling", labels.cpu().numpy().copy(), **arguments)
-    return checked_shards(returned, config.workers, len(labels), name)
+    return checked_shards(returned, count, len(labels), name)
 
 
 def remarks(config: Config, sampler: Sampler) -> Iterator[str]:
     """Say how many shards there are, and warn if a worker mixes several."""
     name = f"sampling={chosen(config, 'sampling')}"
-    if isinstance(sampler, WorkerShards):
+    if isinstance(sampler, Clients):
+        yield f"{name}: {len(sampler.shards):,} clients, of which {config.workers} train in each round"
+    elif isinstance(sampler, WorkerShards):
         used, drawn = len(torch.cat(sampler.shards).unique()), sampler.iterations_per_epoch * config.global_batch_size
         part = f", with only {used:,} samples in all, although an epoch draws {drawn:,}" * (used < 0.9 * drawn)
         yield f"{name}: one shard for each of {config.workers} workers{part}; `experiments split` draws their classes"

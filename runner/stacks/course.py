@@ -43,6 +43,7 @@ class Course(Learner):
         config = task.config
         super().__init__(config, task.replicas, task.make_batches(), make_span(config, task.per_epoch), rows)
         self.runs, self.task, self.lesson = runs, task, lesson
+        self.clients_at = task.clients_at
         self.known_loss = lesson.loss if lesson else None
         self.compressor = VirtualCompressor(task) if config.compression else None
         self.progress, self.step, self.has_ended = Progress(), 0, False

@@ -25,6 +25,7 @@ from distsgd.runner.configuration.factories import (
     make_task,
 )
 from distsgd.runner.configuration.graphs import make_graph
+from distsgd.runner.data.clients import Shards
 from distsgd.runner.data.dataset import Batches, Dataset
 from distsgd.runner.data.loading import Stream
 from distsgd.runner.data.sampling import Limited, QueuedBatches, Sampler
@@ -157,6 +158,7 @@ def assemble(
         timeout_s=config.launcher.get("timeout_s", 1800.0),
         modelled=modelled,
     )
+    worker.clients_at = Shards(sampler, mesh.workers, len(dataset.train_labels))
     worker.compress(compression, algorithm)
     worker.use_memory(algorithm, config.offload)
     if steps_in_place(algorithm):

@@ -91,6 +91,7 @@ class Simulation:
             for rank, x0 in enumerate(starts)
         ]
         for each in members:
+            each.clients_at = like.clients_at if like else None
             each.compress(compression, self.algorithm)
         self.cluster.set_members(members[: self.size], members[self.size :])
 

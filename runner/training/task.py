@@ -8,6 +8,7 @@ import torch
 
 from distsgd.core.resources import cores
 from distsgd.runner.configuration.factories import make_model, make_sampler, make_task
+from distsgd.runner.data.clients import Shards
 from distsgd.runner.data.dataset import Batches, Dataset
 from distsgd.runner.data.sampling import Sampler
 from distsgd.runner.losses import IGNORED
@@ -38,6 +39,7 @@ class Task:
         if config.seed not in self._samplers:
             self._samplers[config.seed] = make_sampler(config, self._on_host)
         self.sampler = self._samplers[config.seed]
+        self.clients_at = Shards(self.sampler, config.workers, len(self._on_host.train_labels))
         self.per_epoch = self.sampler.iterations_per_epoch
         threads = 1 if device.type == "cuda" else config.launcher.threads or cores()
         self.replicas = Replicas(problem, config.ranks, threads, config.threads_per_worker)

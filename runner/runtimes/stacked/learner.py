@@ -7,6 +7,7 @@ from typing import Any, Protocol
 import torch
 from torch import Tensor
 
+from distsgd.core.member import Client
 from distsgd.runner.data.dataset import Batches
 from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.runtimes.gradients import Replicas
@@ -31,6 +32,7 @@ class Learner:
     """Its workers are cut into `pieces` of at most `rows`. That depends on no other run, so the bits do not either."""
 
     compressor: Compressor | None = None
+    clients_at: Callable[[int], Sequence[Client]]  # those of its workers, by draw
     known_loss: Callable[[int, int], float] | None = None  # by worker and draw. If it is set, the gradients are 0
 
     def __init__(self, config: Config, replicas: Replicas, batches: Sequence[Batches], span: Span, rows: int) -> None:

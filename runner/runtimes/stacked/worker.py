@@ -14,7 +14,7 @@ from distsgd.algorithms.topology import Graph, Mixing
 from distsgd.algorithms.worker import Group, LateStep, Payload
 from distsgd.core.handles import Ready
 from distsgd.core.layers import placed
-from distsgd.core.member import GRADIENTS
+from distsgd.core.member import GRADIENTS, Client
 from distsgd.core.seeds import stream_seed
 from distsgd.core.torch_shortcuts import version
 from distsgd.core.vectors import refuse_changed
@@ -106,7 +106,7 @@ class StackedWorker:
         self._deferred: Deferred | None = None
         self._read_later: dict[int, list[tuple[Tensor, int]]] = {}  # by handle: the matrices that must not change
         self._differ = {each for each in (rate_of, seed_of) if len({each(one.config) for one in learners}) > 1}
-        like = learners[0].replicas.problem.x0.new_empty(self.rows)
+        self._like = like = learners[0].replicas.problem.x0.new_empty(self.rows)
         self._gossip = lru_cache(1000)(lambda number: Gossip(script.mixings[number], like))
 
     def __getattr__(self, name: str) -> NoReturn:
@@ -141,6 +141,29 @@ class StackedWorker:
     def last_lr(self) -> float:
         self._common(rate_of)
         return self.rate_taken
+
+    @property
+    def samples(self) -> Tensor:
+        return self._of_clients(lambda each: each.samples, self._like)
+
+    @property
+    def weight(self) -> Tensor:
+        return self._of_clients(lambda each: each.weight, self._like)
+
+    @property
+    def clients(self) -> int:
+        return self.learners[0].clients_at(0)[0].hosted
+
+    @property
+    def client(self) -> Tensor:
+        return self._of_clients(lambda each: [each.number], torch.empty(0, dtype=torch.int64, device="cpu"))
+
+    def _of_clients(self, read: Callable[[Client], object], like: Tensor) -> Tensor:
+        draw = max(0, self.progress - 1)
+        column: Tensor = vectors(
+            like.new_tensor([read(one) for each in self.learners for one in each.clients_at(draw)])
+        )
+        return column
 
     def random(self, purpose: str, *keys: int) -> random.Random:
         return random.Random(stream_seed(self._common(seed_of).config.seed, purpose, *keys))

@@ -1,0 +1,59 @@
+"""FedAvg, FedProx and SCAFFOLD equal their papers' loops over clients, in the simulator and on real processes."""
+
+import pytest
+import torch
+from harness import configure, relative, run, simulated_run
+
+from distsgd.errors import ConfigError
+from distsgd.runner.training.task import Task
+
+WORKERS, CLIENTS, PERIOD, ROUNDS, RATE = 2, 6, 3, 8, 0.05
+LINE = f"""nodes={WORKERS} gpus_per_node=1 clients={CLIENTS} algorithm.period={PERIOD} steps={PERIOD * ROUNDS}
+    sampling=dirichlet optimizer=plain_sgd optimizer.lr={RATE} optimizer.weight_decay=0 schedule=constant
+    model.hidden=[8] batch_size=8 problem.dtype=float64 device=cpu""".split()
+
+
+def by_the_papers(method):
+    """A server keeps the model, and each client of all has its control variate."""
+    task = Task(configure(f"algorithm={method}", *LINE, "launcher=simulated"), torch.device("cpu"))
+    problem, batches = task.replicas.problem, task.make_batches()
+    x, c, controls = problem.x0.clone(), 0, [0] * CLIENTS
+    for first in range(0, PERIOD * ROUNDS, PERIOD):
+        ends, sizes = [], []
+        for worker, client in enumerate(task.sampler.clients_at(first)):
+            i, y = client.number * WORKERS + worker, x
+            for draw in range(first, first + PERIOD):
+                assert {*task.sampler.indices(worker, draw).tolist()} <= {*task.sampler.shards[i].tolist()}
+                _, g = problem.gradient(y, batches[worker](draw), (worker, 0, draw))
+                y = y - RATE * (g + {"fedavg": 0, "fedprox": 0.01 * (y - x), "scaffold": c - controls[i]}[method])
+            controls[i] = controls[i] - c + (x - y) / (PERIOD * RATE)
+            ends.append(y)
+            sizes.append(1 if method == "scaffold" else len(task.sampler.shards[i]))
+        x, c = sum(size * y for size, y in zip(sizes, ends, strict=True)) / sum(sizes), sum(controls) / CLIENTS
+    return x
+
+
+@pytest.mark.parametrize("method", ["fedavg", "fedprox", "scaffold"])
+def test_the_simulator_follows_the_paper(method):
+    assert relative(simulated_run(f"algorithm={method}", *LINE)[0, -1], by_the_papers(method)) < 1e-12
+
+
+@pytest.mark.multiproc
+@pytest.mark.parametrize("method", ["fedavg", "scaffold"])
+def test_real_processes_follow_the_paper(method):
+    assert relative(run(f"algorithm={method}", *LINE, "launcher=local")[1, -1], by_the_papers(method)) < 1e-12
+
+
+def test_each_client_has_the_same_chance():
+    sampler = Task(configure("algorithm=fedavg", *LINE, "launcher=simulated"), torch.device("cpu")).sampler
+    numbers = torch.tensor([[each.number for each in sampler.clients_at(PERIOD * number)] for number in range(900)])
+    assert all(250 < count < 350 for own in numbers.T for count in own.bincount())
+
+
+@pytest.mark.parametrize(
+    ("words", "problem"),
+    [("algorithm=fedavg clients=7", "multiple of the 2"), ("algorithm=dpsgd clients=4", "the same model")],
+)
+def test_clients_that_cannot_take_turns_are_refused(words, problem):
+    with pytest.raises(ConfigError, match=problem):
+        configure(*words.split(), "nodes=2", "gpus_per_node=1", "launcher=simulated")
