@@ -114,7 +114,7 @@ class Blocks(Stepwise):
     async def end_block(self, worker: Worker, s: Any) -> None:
         await self.base.settle(worker, s.inner)
         self._go_on_from(worker, s, await self.meet(worker, s))
-        if self.momentum == "reset":
+        if self.momentum == "reset" or worker.clients > 1:  # the next client must not get this one's
             worker.forget()
 
     async def settle(self, worker: Worker, s: Any) -> bool:

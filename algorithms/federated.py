@@ -11,7 +11,7 @@ SCAFFOLD, Karimireddy et al., ICML 2020, arXiv:1910.06378, Algorithm 1 with opti
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, ClassVar, Literal
+from typing import Any, ClassVar
 
 import torch
 
@@ -27,12 +27,10 @@ class FedAvg(Blocks):
 
     Args:
         period: K: local steps in a round.
-        momentum: keep or reset the local optimizer's state after a round.
         weighted: weigh each client by its samples. Otherwise all count the same.
         global_rate: the server's step along the mean change.
     """
 
-    momentum: Literal["keep", "reset"] = "reset"
     weighted: bool = True
     global_rate: float = 1.0
 

@@ -1928,14 +1928,14 @@ algorithm/fedavg:
   _target_: algorithms.federated.FedAvg
   worker: gpu
   period: 8
-  momentum: reset
+  momentum: keep
   weighted: true
   global_rate: 1.0
 algorithm/fedprox:
   _target_: algorithms.federated.FedProx
   worker: gpu
   period: 8
-  momentum: reset
+  momentum: keep
   weighted: true
   global_rate: 1.0
   mu: 0.01
@@ -1943,6 +1943,6 @@ algorithm/scaffold:
   _target_: algorithms.federated.Scaffold
   worker: gpu
   period: 8
-  momentum: reset
+  momentum: keep
   weighted: false
   global_rate: 1.0
