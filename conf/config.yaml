@@ -1,6 +1,6 @@
 # The top-level settings. Each group (algorithm, topology, ...) has a folder of options next to this file.
 defaults:
-  - schema                 # types, from runner/schema.py
+  - schema                 # types, from runner/settings/schema.py
   - topology: none         # a method may override the default topology and optimizer
   - optimizer: sgd
   - compression: none      # compresses gradients or parameter changes

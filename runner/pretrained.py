@@ -13,9 +13,9 @@ from typing import Any
 import torch
 from torch import nn
 
-from distsgd.runner import autograd_graph, frozen, hub, hugging_face
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.preprocessing import Fitting, images_of
+from distsgd.runner.problems import autograd_graph, frozen, hub, hugging_face
+from distsgd.runner.problems.preprocessing import Fitting, images_of
 
 
 def pretrained(

@@ -43,9 +43,9 @@ from distsgd.runner.data.imagenet import imagenet
 from distsgd.runner.data.packed import Pack, Part
 from distsgd.runner.data.packing import Packer
 from distsgd.runner.data.sampling import GlobalBatches
-from distsgd.runner.precision import compiles, precision_on
+from distsgd.runner.problems.precision import compiles, precision_on
 from distsgd.runner.runs.throughput import peak_flops, speed_written, throughput
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.components import Parts, assemble
 from distsgd.runner.training.recording import Journal, Recorder
 from distsgd.runner.training.summary import gpu_of

@@ -27,7 +27,6 @@ import yaml
 
 from distsgd.runner.commands.running import prepare
 from distsgd.runner.commands.tuning import tune
-from distsgd.runner.config import RATES, conf_dir
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.report.curves import mean_height, top1_curve
 from distsgd.runner.request import catalogue
@@ -38,6 +37,7 @@ from distsgd.runner.request.request import Request, Setting
 from distsgd.runner.runs.finding import read_run
 from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.runs.run import Run
+from distsgd.runner.settings.config import RATES, conf_dir
 from distsgd.runner.tuning.search import searches_of
 
 HEAD = "# Learning rates{}, by scale and method. Written by scripts/choose_rates.py; do not edit.\n"

@@ -2,11 +2,11 @@
 
 import tempfile
 
-from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.request import Request
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.config import conf_dir
+from distsgd.runner.settings.schema import Config
 
 
 def configure(*arguments: str) -> Config:

@@ -24,14 +24,14 @@ from distsgd.core.survival import check_survives, sends_early
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import chosen
 from distsgd.runner.planning import memory
 from distsgd.runner.planning.clock import Asked
 from distsgd.runner.planning.methods import TIMES_ALONE
 from distsgd.runner.planning.plan import WELL_KNOWN
 from distsgd.runner.request.compose import compose_all
 from distsgd.runner.request.request import Request
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import chosen
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.components import assemble
 
 CLUSTER = ("nodes=2", "gpus_per_node=1", "optimizer=plain_sgd", "optimizer.lr=0.001", "optimizer.weight_decay=0")

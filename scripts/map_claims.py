@@ -26,13 +26,13 @@ from distsgd.runner.claims.outcomes import outcome_of, spanned
 from distsgd.runner.claims.register import evidence_of, published
 from distsgd.runner.claims.systems import LABELS
 from distsgd.runner.cluster import make
-from distsgd.runner.identity import VIRTUAL_GROUPS, ledger, ledger_entry
 from distsgd.runner.planning.clock import with_bandwidth
 from distsgd.runner.report import maps
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.run import Run
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import VIRTUAL_GROUPS, ledger, ledger_entry
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.stacks.engines import simulate
 
 SHOWCASE = Path(__file__).parents[1] / "results/showcase"

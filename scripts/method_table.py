@@ -32,13 +32,13 @@ from distsgd.core import gossip
 from distsgd.core.conf.build import locate
 from distsgd.core.memory import VectorMemory
 from distsgd.errors import as_typed
-from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.request import Request
 from distsgd.runner.runtimes.gradients import NoGradients
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
-from distsgd.runner.schema import Composed, Config, mapping
+from distsgd.runner.settings.config import conf_dir
+from distsgd.runner.settings.schema import Composed, Config, mapping
 from distsgd.runner.training.simulation import Simulation
 
 ROOT = Path(__file__).resolve().parent.parent

@@ -8,8 +8,8 @@ import torch
 from torch import Tensor, nn
 from torch.nn.functional import cross_entropy
 
-from distsgd.runner.optimizer import OURS
-from distsgd.runner.schema import Config
+from distsgd.runner.problems.optimizer import OURS
+from distsgd.runner.settings.schema import Config
 
 
 def optimizer_of(model: nn.Module, config: Config, fused: bool | None = None) -> torch.optim.Optimizer:

@@ -25,7 +25,7 @@ from measured_rows import CLUSTERS, METHODS, Row, read_rows
 from distsgd.errors import ConfigError
 from distsgd.runner.cluster.caveats import FASTEST_TCP
 from distsgd.runner.report.formats import csv_cell, markdown_text
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.simulation import Simulation
 
 ROOT = Path(__file__).resolve().parents[1]

@@ -3,7 +3,7 @@
     python scripts/update_built_in.py
 
 A run that uses a module with another digest is a new run. So run this only if your edit keeps all results, or if it
-has an entry in runner/corrections.py. It takes the files that git tracks.
+has an entry in runner/settings/corrections.py. It takes the files that git tracks.
 """
 
 import json

@@ -1,9 +1,9 @@
-"""Add new configuration keys to runner/ledger.yaml, with their current defaults. Run this after adding a key.
+"""Add new configuration keys to runner/settings/ledger.yaml, with their current defaults. Run this after adding a key.
 
     python scripts/update_ledger.py          # writes
     python scripts/update_ledger.py --check  # exit status 1 if a key is missing
 
-Existing entries never change: see runner/identity.py. A new key of an existing option is also added to `<group>/*`, for
+Existing entries never change: see runner/settings/identity.py. A new key of an existing option is also added to `<group>/*`, for
 users' options that inherit it.
 
 A new method needs no entry, and gets one only if you name it: `update_ledger.py algorithm/mine`. Do that before its
@@ -18,8 +18,8 @@ from typing import Any
 
 from omegaconf import DictConfig, OmegaConf
 
-from distsgd.runner.config import conf_dir
-from distsgd.runner.identity import GROUPS, LEDGER, OUTSIDE, VIRTUAL_GROUPS, flat
+from distsgd.runner.settings.config import conf_dir
+from distsgd.runner.settings.identity import GROUPS, LEDGER, OUTSIDE, VIRTUAL_GROUPS, flat
 
 
 def defaults_now() -> dict[str, dict[str, Any]]:

@@ -7,8 +7,8 @@ from typing import Any
 
 import numpy as np
 
-from distsgd.runner.identity import ledger
 from distsgd.runner.runs.run import Run
+from distsgd.runner.settings.identity import ledger
 
 SPEED = {"allreduce": 1.0, "dpsgd": 0.8, "sgp": 0.7}  # relative epoch times
 

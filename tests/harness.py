@@ -16,7 +16,7 @@ from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.parsing import parse, studies_of
 from distsgd.runner.request.request import ComposedRun, Request
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.components import Parts, assemble
 from distsgd.runner.training.simulation import Simulation
 

@@ -35,7 +35,7 @@ with mock.patch.dict("os.environ", DISTSGD_LAUNCHER="local"), mock.patch.object(
         sys.modules["distsgd.runner.request.compose"].compose(
             sys.modules["distsgd.runner.request.request"].Request.of(line.split())
         )
-importlib.import_module("distsgd.runner.identity").ledger()
+importlib.import_module("distsgd.runner.settings.identity").ledger()
 importlib.import_module("distsgd.runner.data.digits")._table()
 
 # Torch's launcher calls `inspect.stack()`, which searches all modules for each file it does not know: 0.3 s per run.

@@ -11,7 +11,7 @@ SMALL = {
     "core.real.means": {"MEAN_PIECE": 1 << 12},
     "core.real.transport": {"MOST_UNSENT_BYTES": 1 << 14},
     "own_loop.ahead.provisional": {"LEAST_PIECE": 1 << 12},
-    "runner.pieces": {"SMALLEST": 1 << 12},
+    "runner.problems.pieces": {"SMALLEST": 1 << 12},
 }
 
 

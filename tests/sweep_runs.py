@@ -7,7 +7,7 @@ from typing import Any
 
 from fake_runs import make_summary
 
-from distsgd.runner.identity import GROUPS
+from distsgd.runner.settings.identity import GROUPS
 
 OPTIONS = {"dataset": "digits", "model": "mlp", "optimizer": "sgd", "schedule": "cosine", "sampling": "label_skew"}
 OPTIONS |= {"problem": "supervised", "compression": "none"}

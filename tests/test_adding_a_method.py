@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from harness import configure
 
-from distsgd.runner.config import conf_dir
-from distsgd.runner.identity import method_name
 from distsgd.runner.report.labels import Labels
 from distsgd.runner.runs.folder import run_folder
+from distsgd.runner.settings.config import conf_dir
+from distsgd.runner.settings.identity import method_name
 
 METHOD = """
 from dataclasses import dataclass
@@ -36,7 +36,7 @@ from pathlib import Path
 import method_table, update_ledger
 from distsgd.runner.request.compose import compose
 from distsgd.runner.configuration.resolve import resolve
-from distsgd.runner.identity import content, method_name
+from distsgd.runner.settings.identity import content, method_name
 from distsgd.runner.runs.folder import run_folder
 
 

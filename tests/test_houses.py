@@ -19,8 +19,8 @@ from omegaconf import OmegaConf
 from distsgd.core.conf.build import build, locate
 from distsgd.core.conf.declarations import declared
 from distsgd.runner.configuration.code_fingerprint import is_own
-from distsgd.runner.identity import GROUPS, VIRTUAL_GROUPS
-from distsgd.runner.optimizer import OURS
+from distsgd.runner.problems.optimizer import OURS
+from distsgd.runner.settings.identity import GROUPS, VIRTUAL_GROUPS
 
 ROOT = Path(__file__).parents[1]
 MAY_IMPORT = {
@@ -45,7 +45,9 @@ ON_DEMAND = {
 }
 """The one file of the library that may import each."""
 FLOORS = {*MAY_IMPORT, "tests", "harness"}
-ROOMS = {  # the packages of runner/ and those that each may import; all may import runner/*.py
+ROOMS = {  # the packages of runner/ and those that each may import; all may import runner/*.py and BASE
+    "settings": "",
+    "problems": "",
     "machine": "",
     "data": "machine",
     "runs": "machine",
@@ -73,24 +75,24 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "commands": "request plan machine data runs cluster emulation configuration launchers report studies claims "
     "planning racing tuning",
 }
+BASE = {"", "settings", "problems"}
 COMMANDS = {"main", "experiments"}
 """These top-level modules may import every package."""
 LOAD_TORCH = {
-    "autograd_graph",
-    "frozen",
-    "hugging_face",
+    "problems.autograd_graph",
+    "problems.frozen",
+    "problems.hugging_face",
     "layered",
-    "losses",
-    "network",
-    "optimizer",
-    "pieces",
+    "problems.losses",
+    "problems.network",
+    "problems.optimizer",
+    "problems.pieces",
     "runs.shared_tensors",
-    "preprocessing",
+    "problems.preprocessing",
     "pretrained",
-    "problem",
-    "quadratics",
-    "randomness",
-    "weights_file",
+    "problems.problem",
+    "problems.quadratics",
+    "problems.randomness",
     "configuration.rehearsal",
     "configuration.repeating",
     "configuration.samplers",
@@ -208,7 +210,7 @@ def test_a_room_imports_those_below_it_only(room):
         if not room and path.stem in COMMANDS:
             continue
         ours = [name.removeprefix("distsgd.runner.") for name in named(path) if name.startswith("distsgd.runner.")]
-        used |= (reached := {room_of(name) for name in ours} - {room, ""})
+        used |= (reached := {room_of(name) for name in ours} - {room, *BASE})
         upward = reached - {*ROOMS.get(room, "").split()}
         assert not upward, f"{path.relative_to(ROOT)} imports {', '.join(upward)}"
         assert not {name.partition(".")[0] for name in ours} & COMMANDS
@@ -231,7 +233,7 @@ def test_no_module_needs_itself():
 
 def test_whoever_reports_or_launches_loads_no_torch():
     rooms = (
-        "",
+        *BASE,
         "machine",
         "runs",
         "configuration",

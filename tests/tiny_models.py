@@ -11,7 +11,7 @@ from tokenizers import Tokenizer, decoders, models, pre_tokenizers, processors
 
 from distsgd.runner.configuration import resolve, tokenizing
 from distsgd.runner.data.files import notes
-from distsgd.runner.network import _trial
+from distsgd.runner.problems.network import _trial
 
 MARKS = ["<|endoftext|>", "<|im_start|>", "<|im_end|>", "<bos>"]
 PAD, START, END, BEGIN = range(256, 260)

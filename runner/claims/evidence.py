@@ -16,13 +16,13 @@ from typing import Any
 from distsgd.core.conf.build import dotted
 from distsgd.errors import as_typed
 from distsgd.runner.errors import MissingRunsError
-from distsgd.runner.identity import content, is_outside
 from distsgd.runner.report.curves import Heights, mean_height, not_before, time_to, top1_curve
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.finding import finished
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import shorten
 from distsgd.runner.runs.run import Run
+from distsgd.runner.settings.identity import content, is_outside
 
 SEEDS = 3  # a verdict needs at least this many
 Measure = Callable[[Run], float | None]

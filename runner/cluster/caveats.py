@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.rings import NCCL_IN_FLIGHT
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 NOTICEABLE = 1.1
 FASTEST_TCP = 2.5e9  # bytes per second, as in conf/cluster/cloud_25g.yaml

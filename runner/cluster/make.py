@@ -13,10 +13,10 @@ from distsgd.runner.cluster.failures import PLAN, Failures, each_of
 from distsgd.runner.cluster.links import Link, Network, make_link
 from distsgd.runner.cluster.regions import region_links
 from distsgd.runner.cluster.rings import LIBRARIES
-from distsgd.runner.config import select
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.identity import ledger
-from distsgd.runner.schema import Config, Node
+from distsgd.runner.settings.config import select
+from distsgd.runner.settings.identity import ledger
+from distsgd.runner.settings.schema import Config, Node
 
 REQUIRED = ("inter", "intra", "reduction", "compute")
 OPTIONAL = ("gpus_per_node", "links", "core_bandwidth", "add_bandwidth", "reduction_link", "protocol", "regions")

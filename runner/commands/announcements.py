@@ -2,15 +2,15 @@
 
 from collections.abc import Iterator
 
-from distsgd.runner.config import batch_of_lr, time_as_for
 from distsgd.runner.data.files import notes
-from distsgd.runner.identity import WITHOUT_TRAINING, chosen
 from distsgd.runner.request import catalogue
 from distsgd.runner.request.catalogue import Study
 from distsgd.runner.request.file_format import ON_A_CLUSTER
 from distsgd.runner.request.request import Request
 from distsgd.runner.runs.metrics import whose_score
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.config import batch_of_lr, time_as_for
+from distsgd.runner.settings.identity import WITHOUT_TRAINING, chosen
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.studies.deviations import deviations_of, paper_setting, paper_sizes
 
 IMAGE_OPTIMIZERS = ("adagrad", "inner_adamw", "sgd")  # defaults whose learning rates were tuned on images

@@ -22,7 +22,7 @@ from distsgd.runner.request.typed import refuse_sweeps
 from distsgd.runner.runs.files import read_rows, write_output
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import apart
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 PROBES = {"exchange": "Exchanges", "all-reduce": "Reductions"}
 LENGTHS = (1, 1_000_000, 4_000_000)  # float32 numbers per message: the first shows latency, the others bandwidth

@@ -4,9 +4,9 @@ import shutil
 import textwrap
 
 from distsgd.core.conf.yaml_files import IN_A_FOLDER
-from distsgd.runner.config import conf_dir
 from distsgd.runner.request import catalogue
 from distsgd.runner.request.request import Request
+from distsgd.runner.settings.config import conf_dir
 
 OPENING = """\
 run-experiment trains one model on many workers with the method that you choose, and records the results.

@@ -12,15 +12,15 @@ import typer
 from typer import Argument, Option
 
 from distsgd.core.elastic.timing import DETECTION_S
-from distsgd.runner import quantities
 from distsgd.runner.commands.options import Format, prose, say, text_of, user_errors
-from distsgd.runner.config import select
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.planning import calibrated
 from distsgd.runner.planning.surviving import DISK, Hazard
 from distsgd.runner.request.request import Request
 from distsgd.runner.request.typed import key_of, refuse_sweeps, settings
-from distsgd.runner.schema import Composed
+from distsgd.runner.settings import quantities
+from distsgd.runner.settings.config import select
+from distsgd.runner.settings.schema import Composed
 
 if TYPE_CHECKING:
     from distsgd.runner.planning.measuring import Own
@@ -197,9 +197,9 @@ def _compress_on(words: list[str], device: str) -> list[str]:
 
 def _layer_overrides(words: list[str]) -> list[str]:
     """Give a typed compression the shapes of the layers, if it needs them."""
-    from distsgd.runner.identity import BY_SHAPE
     from distsgd.runner.planning.measuring import as_network, has_model, planned_shapes
     from distsgd.runner.request.compose import compose
+    from distsgd.runner.settings.identity import BY_SHAPE
 
     if not any(key_of(word) == "compression" for word in words):
         return []

@@ -19,7 +19,7 @@ from distsgd.runner.racing.lines import Line, Result, resolved
 from distsgd.runner.request.request import Request
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.run import damage, own_scores
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.tuning.search import Search
 
 LONGEST_ALARM_S = 1e8  # the system's timer refuses much longer times

@@ -13,7 +13,7 @@ from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.request import catalogue
 from distsgd.runner.request.parsing import studies_of
 from distsgd.runner.request.request import Request
-from distsgd.runner.schema import Composed
+from distsgd.runner.settings.schema import Composed
 
 if TYPE_CHECKING:
     from distsgd.runner.tuning.search import Search

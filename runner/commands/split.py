@@ -8,14 +8,14 @@ import typer
 from distsgd.runner.commands import options
 from distsgd.runner.data.files import notes
 from distsgd.runner.errors import require
-from distsgd.runner.identity import chosen
 from distsgd.runner.report.figures import save
 from distsgd.runner.report.formats import csv_lines
 from distsgd.runner.report.looks import MOST_PANELS
 from distsgd.runner.report.splits import draw_splits
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.parsing import parse_settings
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import chosen
+from distsgd.runner.settings.schema import Config
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray

@@ -7,9 +7,7 @@ from rich.console import Console
 
 from distsgd.runner.commands import waiting
 from distsgd.runner.commands.options import settled
-from distsgd.runner.config import MOST_RUNS
 from distsgd.runner.errors import require
-from distsgd.runner.identity import method_name
 from distsgd.runner.launchers.launch import dry_run, run_all
 from distsgd.runner.launchers.planned_runs import LaunchedRun, say, titles
 from distsgd.runner.launchers.spending import spending
@@ -21,6 +19,8 @@ from distsgd.runner.request.request import Request
 from distsgd.runner.runs.finding import read_run
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.run import ACTIVE, Run, damage
+from distsgd.runner.settings.config import MOST_RUNS
+from distsgd.runner.settings.identity import method_name
 from distsgd.runner.tuning.search import Search
 
 LEAVING = "You may stop this command with Ctrl-C. The jobs go on, and the same command continues from them."

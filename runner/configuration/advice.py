@@ -8,8 +8,8 @@ from distsgd.core.survival import methods_in
 from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.resolve import steps_of
-from distsgd.runner.identity import chosen
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import chosen
+from distsgd.runner.settings.schema import Config
 
 WEAKNESSES = {
     "plain steps": "it takes plain SGD steps, which train a language model far worse than AdamW",

@@ -2,11 +2,11 @@
 
 import math
 
-from distsgd.runner.config import STEPS_PER_EPOCH
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.identity import chosen
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.config import STEPS_PER_EPOCH
+from distsgd.runner.settings.identity import chosen
+from distsgd.runner.settings.schema import Config
 
 UNUSED = ("dataset", "model", "sampling", "batch_size", "tokens")
 EVALUATIONS = 200  # of a run that sets no interval

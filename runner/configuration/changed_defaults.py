@@ -9,12 +9,12 @@ from pathlib import Path
 from typing import Any
 
 from distsgd.errors import as_typed
-from distsgd.runner.config import select
-from distsgd.runner.identity import PROVENANCE, as_before, content, flat, is_outside
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.siblings import UNREADABLE, Siblings
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.config import select
+from distsgd.runner.settings.identity import PROVENANCE, as_before, content, flat, is_outside
+from distsgd.runner.settings.schema import Config
 
 MOST_NAMED = 6
 ADDED_TO_STUDIES = {"sgp": {"topology.both_ways", "algorithm.in_turns"}}

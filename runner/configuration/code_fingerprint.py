@@ -23,12 +23,16 @@ from distsgd import models
 from distsgd.core.conf import names
 from distsgd.core.conf.build import targets
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.identity import UNKNOWN, active_groups, flat
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import UNKNOWN, active_groups, flat
+from distsgd.runner.settings.schema import Config
 
 BUILT_IN = Path(__file__).with_name("built_in.json")
 EXTENDED = ("algorithms", "models")  # a module that a user adds to these packages is not in BUILT_IN
-IN_EVERY_RUN = ("distsgd.runner.optimizer", "distsgd.runner.losses", "distsgd.runner.quadratics")
+IN_EVERY_RUN = (
+    "distsgd.runner.problems.optimizer",
+    "distsgd.runner.problems.losses",
+    "distsgd.runner.problems.quadratics",
+)
 BY_NAME = re.compile(rb"import_module|__import__")
 DRAWS = re.compile(rb"(import|from) (random|secrets|uuid)\b|(np|numpy)\.random|urandom|\.seed\(\)")
 LIBRARIES = {"torch", "torchvision", "torchaudio", "torchgen", "functorch", "triton", "numpy", "scipy", "PIL"}

@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING
 from distsgd.core.conf.build import build
 from distsgd.core.conf.checks import check_compression
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import chosen
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import chosen
+from distsgd.runner.settings.schema import Config
 
 if TYPE_CHECKING:
     from distsgd.algorithms.compression.encoding import Compression

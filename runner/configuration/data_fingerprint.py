@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from distsgd.core.conf import names
 from distsgd.core.conf.build import targets
-from distsgd.runner import corrections
 from distsgd.runner.configuration.code_fingerprint import own_targets
 from distsgd.runner.configuration.loaders import default_loaders
 from distsgd.runner.data import load as load_dataset
 from distsgd.runner.errors import RunFailedError, require
-from distsgd.runner.hashes import Whole, in_results, sampled
-from distsgd.runner.identity import GROUPS, UNKNOWN, chosen, flat, has_own_dataset
-from distsgd.runner.schema import Config
+from distsgd.runner.problems.hashes import Whole, in_results, sampled
+from distsgd.runner.settings import corrections
+from distsgd.runner.settings.identity import GROUPS, UNKNOWN, chosen, flat, has_own_dataset
+from distsgd.runner.settings.schema import Config
 
 if TYPE_CHECKING:
     from distsgd.runner.data.dataset import Dataset
@@ -167,7 +167,7 @@ def of_content_of(dataset: Dataset, config: Config) -> str | None:
     from distsgd.runner.data.fingerprint import completed, of_content, of_tensors
     from distsgd.runner.data.sampling import GlobalBatches
     from distsgd.runner.data.scored import Listed
-    from distsgd.runner.randomness import kept_generators, seed_generators
+    from distsgd.runner.problems.randomness import kept_generators, seed_generators
 
     if hasattr(dataset, "fingerprint"):
         return cast("str | None", dataset.fingerprint())

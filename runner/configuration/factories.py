@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, cast
 from distsgd.core.conf import names
 from distsgd.core.conf.build import build
 from distsgd.core.conf.options import RUNNER_KEYS
-from distsgd.runner.corrections import method_as_begun
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.schedules import Span
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.corrections import method_as_begun
+from distsgd.runner.settings.schema import Config
 
 if TYPE_CHECKING:
     import torch
@@ -19,14 +19,14 @@ if TYPE_CHECKING:
     from distsgd.algorithms.worker import Algorithm
     from distsgd.runner.data.dataset import Dataset
     from distsgd.runner.data.sampling import Sampler
-    from distsgd.runner.optimizer import LocalOptimizer
-    from distsgd.runner.problem import Problem
+    from distsgd.runner.problems.optimizer import LocalOptimizer
+    from distsgd.runner.problems.problem import Problem
 
 
 def make_model(config: Config, dataset: Dataset) -> nn.Module:
     """Return the network. Its initial parameters depend only on the seed."""
-    from distsgd.runner.network import make_network
-    from distsgd.runner.preprocessing import fit_to
+    from distsgd.runner.problems.network import make_network
+    from distsgd.runner.problems.preprocessing import fit_to
 
     model = make_network(config.model, dataset.shape, dataset.classes, config.seed)
     fit_to(model, dataset)
@@ -48,8 +48,8 @@ def make_task(config: Config, device: torch.device, rank: int = 0) -> tuple[Data
     import torch
 
     from distsgd.runner.configuration.data_fingerprint import load_checked
-    from distsgd.runner.problem import make_problem
-    from distsgd.runner.quadratics import LeastSquares, Quadratics
+    from distsgd.runner.problems.problem import make_problem
+    from distsgd.runner.problems.quadratics import LeastSquares, Quadratics
 
     if config.is_analytic:
         quadratics = Quadratics(config)
@@ -70,7 +70,7 @@ def make_algorithm(config: Config) -> Algorithm:
 
 def make_optimizer(config: Config, iterations_per_epoch: int, problem: Problem, *, serves: bool) -> LocalOptimizer:
     """Return the local optimizer of a worker or a server."""
-    from distsgd.runner.optimizer import LocalOptimizer
+    from distsgd.runner.problems.optimizer import LocalOptimizer
 
     paced = serves or config.shares_work
     span = make_span(config, iterations_per_epoch)

@@ -4,8 +4,8 @@ from typing import Any
 
 from distsgd.core.survival import check_survives, check_workers, goes_on, gossips, methods_in
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import chosen
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import chosen
+from distsgd.runner.settings.schema import Config
 
 __all__ = ["check", "goes_on", "gossips"]
 

@@ -7,14 +7,14 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from distsgd.runner import hub
 from distsgd.runner.configuration import tokenizing
 from distsgd.runner.data import BUILT_IN
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.hashes import in_results, sampled
-from distsgd.runner.identity import chosen
-from distsgd.runner.schema import Config, Node
+from distsgd.runner.problems import hub
+from distsgd.runner.problems.hashes import in_results, sampled
+from distsgd.runner.settings.identity import chosen
+from distsgd.runner.settings.schema import Config, Node
 
 if TYPE_CHECKING:
     from distsgd.runner.data.dataset import Dataset
@@ -82,7 +82,7 @@ def choose_rate(config: Config, dataset: "Dataset | None") -> None:
 
 
 def _has_batch_norm(model: Node) -> bool:
-    from distsgd.runner.hugging_face import skeleton
+    from distsgd.runner.problems.hugging_face import skeleton
 
     settings = _settings(model["name"], hub.find(model["name"], model["revision"]))
     with contextlib.suppress(Exception):  # loading the model reports what is wrong with it
@@ -92,7 +92,7 @@ def _has_batch_norm(model: Node) -> bool:
 
 def fetch(config: Config, dataset: "Dataset") -> Node:
     """Check that the data fit the model, and download its weights. Return the node to try the model with."""
-    from distsgd.runner import preprocessing
+    from distsgd.runner.problems import preprocessing
 
     name, revision = config.model["name"], config.model["revision"]
     folder, own = hub.find(name, revision), f"dataset={chosen(config, 'dataset')}"
@@ -135,7 +135,7 @@ def _require_kind(config: Config, kind: str, of_data: str) -> None:
 def _settings(name: str, folder: Path) -> Any:
     from transformers import AutoConfig
 
-    from distsgd.runner.hugging_face import quiet
+    from distsgd.runner.problems.hugging_face import quiet
 
     if b'"pretrained_cfg"' in (folder / "config.json").read_bytes():
         _require_package("timm", "model.name", name)
@@ -152,7 +152,7 @@ def _kind(name: str, folder: Path) -> str:
     """Go by the class that was saved: BERT also loads as a causal model, but would then see the tokens it predicts."""
     from transformers.models.auto import modeling_auto
 
-    from distsgd.runner.hugging_face import auto_class
+    from distsgd.runner.problems.hugging_face import auto_class
 
     settings = _settings(name, folder)
     causal = modeling_auto.MODEL_FOR_CAUSAL_LM_MAPPING_NAMES.get(settings.model_type)
@@ -200,7 +200,7 @@ def _choose_tokenizer(config: Config, folder: Path) -> None:
 
 def _prepare_images(config: Config, folder: Path) -> None:
     """Crop a folder's images to the model's size. A typed crop sets that size, so that nothing is scaled twice."""
-    from distsgd.runner import preprocessing
+    from distsgd.runner.problems import preprocessing
 
     model, dataset = config.model, config.dataset
     wanted, has_crop = preprocessing.images_of(model["name"], folder), {"crop", "resize"} <= dataset.keys()

@@ -11,8 +11,8 @@ from distsgd.core.graphs.naming import file_name, is_file
 from distsgd.core.graphs.weights import Tell, fingerprint
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError, RunFailedError, require
-from distsgd.runner.identity import UNKNOWN, chosen
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import UNKNOWN, chosen
+from distsgd.runner.settings.schema import Config
 
 if TYPE_CHECKING:
     from distsgd.algorithms.worker import Algorithm

@@ -10,8 +10,15 @@ from distsgd.core.conf import names
 from distsgd.core.conf.build import locate
 from distsgd.core.graphs.naming import is_file
 from distsgd.runner.data import LOADERS
-from distsgd.runner.identity import CAME_BESIDE, added_later, chosen, has_own_dataset, inheritable, ledger_entry
-from distsgd.runner.schema import Config, Node
+from distsgd.runner.settings.identity import (
+    CAME_BESIDE,
+    added_later,
+    chosen,
+    has_own_dataset,
+    inheritable,
+    ledger_entry,
+)
+from distsgd.runner.settings.schema import Config, Node
 
 
 def drop_unused_settings(config: Config) -> None:

@@ -4,16 +4,16 @@ from typing import TYPE_CHECKING
 
 from distsgd.core.resources import cores, memory
 from distsgd.runner.cluster import make
-from distsgd.runner.config import check_size, conf_dir, select
 from distsgd.runner.configuration import node_size, slurm_settings
 from distsgd.runner.emulation import limits
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.identity import VIRTUAL_GROUPS, chosen
 from distsgd.runner.runs.meeting import store_of
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.config import check_size, conf_dir, select
+from distsgd.runner.settings.identity import VIRTUAL_GROUPS, chosen
+from distsgd.runner.settings.schema import Config
 
 if TYPE_CHECKING:
-    from distsgd.runner.network import Trial
+    from distsgd.runner.problems.network import Trial
 
 MOST_PROCESSES = 1024  # on one machine
 LEAST_PROCESS_BYTES = 50e6

@@ -5,7 +5,7 @@ import os
 from distsgd.core.resources import cores
 from distsgd.runner.configuration.slurm_settings import processes_per_task
 from distsgd.runner.data import GPU_LOADERS, LOADERS
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 
 def default_loaders(config: Config) -> int:

@@ -13,7 +13,7 @@ from distsgd.runner.runs import checkpoints, configured
 from distsgd.runner.runs.files import read_json
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.permissions import exists
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 KEY = "measured_with"
 WITHOUT_EFFECT = re.compile(

@@ -9,8 +9,8 @@ from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.inherited import drop_unused_method_settings
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.identity import chosen
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import chosen
+from distsgd.runner.settings.schema import Config
 
 if TYPE_CHECKING:
     from distsgd.algorithms.worker import Algorithm

@@ -4,7 +4,7 @@ The preset must win, because its runs would otherwise have another batch and ano
 """
 
 from distsgd.runner.data.files import note
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 
 def note_overridden(config: Config, group: str) -> None:

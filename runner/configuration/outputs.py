@@ -2,9 +2,9 @@
 
 from importlib.util import find_spec
 
-from distsgd.runner.config import select
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.config import select
+from distsgd.runner.settings.schema import Config
 
 
 def resolve_saving(config: Config) -> None:

@@ -11,9 +11,9 @@ from distsgd.core.conf import secrets
 from distsgd.core.network import tls
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import require
-from distsgd.runner.identity import GROUPS, chosen, flat
 from distsgd.runner.runs.meeting import SETTING, is_bare
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import GROUPS, chosen, flat
+from distsgd.runner.settings.schema import Config
 
 ASSIGNED = re.compile(r"\b(\w+)=[\"']?(?![$`\"'])(\S+)")  # to a value, and not to a command's output or a variable
 OPEN = "launcher.open=true"

@@ -17,20 +17,20 @@ from typing import TYPE_CHECKING, Any
 
 from distsgd.core.conf import names, secrets
 from distsgd.core.conf.build import locate, targets
-from distsgd.runner import corrections
-from distsgd.runner.config import select
 from distsgd.runner.configuration import code_fingerprint, data_fingerprint
 from distsgd.runner.configuration.code_fingerprint import is_own, of_code, own_targets
 from distsgd.runner.configuration.graphs import check_graph
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import GROUPS, PROVENANCE, UNKNOWN, chosen, content, flat, following_from_steps
 from distsgd.runner.runs import checkpoints, configured, kept_files
 from distsgd.runner.runs.files import read_json, write_json
 from distsgd.runner.runs.folder import RunFolder, group_folders, run_folder
 from distsgd.runner.runs.permissions import exists
 from distsgd.runner.runs.siblings import Siblings
-from distsgd.runner.schema import Config
+from distsgd.runner.settings import corrections
+from distsgd.runner.settings.config import select
+from distsgd.runner.settings.identity import GROUPS, PROVENANCE, UNKNOWN, chosen, content, flat, following_from_steps
+from distsgd.runner.settings.schema import Config
 
 if TYPE_CHECKING:
     from distsgd.runner.data.dataset import Dataset

@@ -5,7 +5,6 @@ from contextlib import ExitStack, closing
 import torch
 from torch import Tensor
 
-from distsgd.runner import corrections
 from distsgd.runner.configuration import data_fingerprint, fine_tuning, speedups
 from distsgd.runner.configuration.launcher_rules import Rules, choice_of
 from distsgd.runner.data.arrays import check_range
@@ -14,13 +13,14 @@ from distsgd.runner.data.files import note, reads_few
 from distsgd.runner.data.fingerprint import of_tensors
 from distsgd.runner.data.scored import Listed
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.identity import has_own_dataset
-from distsgd.runner.losses import IGNORED
-from distsgd.runner.network import Examples, Trial, try_network
-from distsgd.runner.preprocessing import order_of
-from distsgd.runner.randomness import kept_generators
-from distsgd.runner.schema import Config
-from distsgd.runner.users_errors import refusing
+from distsgd.runner.problems.losses import IGNORED
+from distsgd.runner.problems.network import Examples, Trial, try_network
+from distsgd.runner.problems.preprocessing import order_of
+from distsgd.runner.problems.randomness import kept_generators
+from distsgd.runner.problems.users_errors import refusing
+from distsgd.runner.settings import corrections
+from distsgd.runner.settings.identity import has_own_dataset
+from distsgd.runner.settings.schema import Config
 
 
 def check(config: Config, dataset: Dataset, launcher: Rules, steps: int) -> None:

@@ -21,8 +21,8 @@ from distsgd.runner.configuration.samplers import split_fingerprint
 from distsgd.runner.data.dataset import Dataset
 from distsgd.runner.data.fingerprint import of_tensors
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.network import make_network
-from distsgd.runner.schema import Config
+from distsgd.runner.problems.network import make_network
+from distsgd.runner.settings.schema import Config
 
 PROBLEMS = {
     "dataset": "gives different data at each call, so one process would train on another's test samples",

@@ -14,7 +14,6 @@ from distsgd.core.conf import names
 from distsgd.core.conf.build import renamed
 from distsgd.runner import data
 from distsgd.runner.cluster import make
-from distsgd.runner.config import check_target, iterations, scaled_lr, select
 from distsgd.runner.configuration import (
     analytic,
     fine_tuning,
@@ -35,11 +34,12 @@ from distsgd.runner.configuration.launcher_rules import choice_of, fill, rules_o
 from distsgd.runner.configuration.method import resolve_method
 from distsgd.runner.data.files import notes
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.identity import PROVENANCE, UNKNOWN, chosen
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.folder import RunFolder, check_writable, run_folder
 from distsgd.runner.runs.permissions import exists
-from distsgd.runner.schema import Composed, Config
+from distsgd.runner.settings.config import check_target, iterations, scaled_lr, select
+from distsgd.runner.settings.identity import PROVENANCE, UNKNOWN, chosen
+from distsgd.runner.settings.schema import Composed, Config
 
 if TYPE_CHECKING:
     from distsgd.runner.data.dataset import Dataset
@@ -189,7 +189,7 @@ def classes_of(config: Config) -> int | None:
 
 def _dataset(config: Config) -> "Dataset":
     if config.is_analytic:
-        from distsgd.runner.quadratics import Quadratics
+        from distsgd.runner.problems.quadratics import Quadratics
 
         return Quadratics(config)
     return _prepared_dataset(json.dumps(config.dataset), config.dry_run, tokenizing.state_of_files(config))
@@ -244,7 +244,7 @@ def _text_of_earlier_run(config: Config) -> "Dataset | None":
 def _check_optimizer(config: Config, steps_per_epoch: int) -> None:
     import torch
 
-    from distsgd.runner.optimizer import LocalOptimizer
+    from distsgd.runner.problems.optimizer import LocalOptimizer
 
     optimizer = LocalOptimizer(config.optimizer, config.schedule, torch.zeros(1), make_span(config, steps_per_epoch))
     if config.servers > 1 and optimizer.by_layer is not None:

@@ -2,9 +2,9 @@
 
 from collections.abc import Collection
 
-from distsgd.runner.config import select
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.config import select
+from distsgd.runner.settings.schema import Config
 
 IN_STEPS = {"evaluation.every": "evaluation.every_steps", "schedule.warmup_epochs": "schedule.warmup_steps"}
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from distsgd.core.conf import secrets
 from distsgd.errors import ConfigError, require
 from distsgd.runner.data.files import note
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 ENV_SET = "hydra.job.env_set"
 VARIABLES = "launcher.variables"

@@ -3,8 +3,8 @@
 from typing import Any
 
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import PROVENANCE, content, flat, method_name
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import PROVENANCE, content, flat, method_name
+from distsgd.runner.settings.schema import Config
 
 
 def require_same(before: Config, now: Config) -> None:

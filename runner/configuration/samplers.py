@@ -16,10 +16,10 @@ from distsgd.runner.data.sampling import OwnShards, Sampler
 from distsgd.runner.data.scored import Renumbered
 from distsgd.runner.data.splits import WorkerShards, checked_shards
 from distsgd.runner.errors import require
-from distsgd.runner.identity import chosen
-from distsgd.runner.randomness import generator, kept_generators, seed_generators
-from distsgd.runner.schema import Config
-from distsgd.runner.users_errors import refusing
+from distsgd.runner.problems.randomness import generator, kept_generators, seed_generators
+from distsgd.runner.problems.users_errors import refusing
+from distsgd.runner.settings.identity import chosen
+from distsgd.runner.settings.schema import Config
 
 
 def sampler_of(config: Config, labels: Tensor, kept: Tensor | None = None) -> Sampler:

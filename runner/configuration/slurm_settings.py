@@ -18,7 +18,7 @@ from distsgd.runner.data import LOADERS
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.machine.slurm import why_no_slurm
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 TIME_FORMATS = (  # D-HH[:MM[:SS]], HH:MM:SS, MM[:SS]
     r"(?P<d>\d+)-(?P<h>\d+)(:(?P<m>[0-5]?\d)(:(?P<s>[0-5]?\d))?)?",

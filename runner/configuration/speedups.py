@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING
 
 from distsgd.runner.data.files import notes
 from distsgd.runner.errors import require
-from distsgd.runner.precision import compiler_error
-from distsgd.runner.schema import Config, Node
+from distsgd.runner.problems.precision import compiler_error
+from distsgd.runner.settings.schema import Config, Node
 
 if TYPE_CHECKING:
     from distsgd.runner.data.dataset import Dataset
@@ -39,7 +39,7 @@ def choose(config: Config, model: Node, dataset: "Dataset", steps: int) -> None:
     """Fill in `speedups` and `flops_per_sample`, and add a note that names the speed-ups."""
     if config.device == "cpu" and config.precision == "auto":
         return
-    from distsgd.runner.network import profile
+    from distsgd.runner.problems.network import profile
 
     found = profile(json.dumps(model), dataset.shape, dataset.classes, "token_rows" in config.corrections)
     is_usable = found.takes_bfloat16 or config.precision != "bfloat16"

@@ -5,11 +5,11 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from distsgd.runner import hub
 from distsgd.runner.configuration.launcher_rules import local_ranks
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.schema import Config
+from distsgd.runner.problems import hub
+from distsgd.runner.settings.schema import Config
 
 TEXT, SHAKESPEARE = "distsgd.runner.data.text.text", "distsgd.runner.data.text.shakespeare"
 LENGTH, CHAT_LENGTH = 128, 1024  # the default of dataset=text, and what replaces it for chats
@@ -88,8 +88,8 @@ def _holds_chats(path: Path, column: str, size: int, changed_ns: int) -> bool:
 @lru_cache(maxsize=4)
 def _origin(frozen: str) -> Origin | None:
     """Build a user's model, to see whether it is one of transformers."""
-    from distsgd.runner import hugging_face
-    from distsgd.runner.network import plain_network
+    from distsgd.runner.problems import hugging_face
+    from distsgd.runner.problems.network import plain_network
 
     node = json.loads(frozen)
     if str(node.get("_target_")).startswith(("distsgd.models.", "torchvision.")):

@@ -3,11 +3,11 @@
 import math
 from dataclasses import asdict
 
-from distsgd.runner.config import RATES, TUNE, check_target, select
 from distsgd.runner.data.files import notes
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.identity import ledger_entry
-from distsgd.runner.schema import Config, Settings, TuningSchema
+from distsgd.runner.settings.config import RATES, TUNE, check_target, select
+from distsgd.runner.settings.identity import ledger_entry
+from distsgd.runner.settings.schema import Config, Settings, TuningSchema
 
 ANY_RATE = 0.01  # where a search begins if the optimizer has no default
 

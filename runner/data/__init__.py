@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 from distsgd.core.conf.build import build, locate
 from distsgd.runner.data.files import default_loaders, downloads, found_whole
 from distsgd.runner.errors import require
-from distsgd.runner.randomness import kept_generators, seed_generators
-from distsgd.runner.users_errors import refusing
+from distsgd.runner.problems.randomness import kept_generators, seed_generators
+from distsgd.runner.problems.users_errors import refusing
 
 if TYPE_CHECKING:
     from distsgd.runner.data.dataset import Dataset

@@ -11,11 +11,11 @@ import numpy as np
 from torch.utils._pytree import tree_map_only
 
 from distsgd.core.text import read_text
-from distsgd.runner import hub
 from distsgd.runner.data.chat_forms import BadRecordError, Chat, Message, with_arguments_as_text
 from distsgd.runner.data.model_tokenizer import ModelTokenizer
 from distsgd.runner.data.tokens import Numbers
 from distsgd.runner.errors import ConfigError
+from distsgd.runner.problems import hub
 
 BUILT_IN = ("plain", "none")  # the values of dataset.template that are no file
 PLAIN = """\

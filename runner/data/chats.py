@@ -17,8 +17,8 @@ from distsgd.runner.data.sampling import Sampler
 from distsgd.runner.data.text_files import Split
 from distsgd.runner.data.tokens import MOST_LOGITS, Numbers
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.losses import IGNORED, Weighted
 from distsgd.runner.machine.devices import on_device
+from distsgd.runner.problems.losses import IGNORED, Weighted
 
 
 class Chats:

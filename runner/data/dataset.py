@@ -18,7 +18,7 @@ from distsgd.runner.data.sampling import Sampler
 from distsgd.runner.data.scaling import check_finite, scale_of
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.machine.devices import on_device
-from distsgd.runner.randomness import uniform
+from distsgd.runner.problems.randomness import uniform
 
 Batch = tuple[Tensor, Tensor]
 """Normalised images (B, C, H, W) and int64 labels (B,); or int64 tokens (B, T) and their next tokens (B, T)."""

@@ -13,11 +13,11 @@ import torch
 from torch import Tensor
 
 from distsgd.core.resources import cores
-from distsgd.runner import hashes
 from distsgd.runner.data.files import bad_file
 from distsgd.runner.data.folders import Listing
 from distsgd.runner.data.pictures import Findings, try_some
-from distsgd.runner.hashes import READERS, Whole, sampled
+from distsgd.runner.problems import hashes
+from distsgd.runner.problems.hashes import READERS, Whole, sampled
 
 MOST_BYTES = 1 << 28  # the size of the sample of large data: see `hashes.Whole`
 MOST_FILES = 1000  # the number of images in that sample

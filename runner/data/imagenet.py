@@ -146,7 +146,7 @@ class ImageFolders:
 
     @cached_property
     def corrections(self) -> tuple[str, ...]:
-        """The bug fixes that changed how these images are read: see runner/corrections.py."""
+        """The bug fixes that changed how these images are read: see runner/settings/corrections.py."""
         return ("transparency",) if self._examined[1] else ()
 
     @cached_property

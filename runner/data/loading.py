@@ -30,7 +30,7 @@ from distsgd.runner.errors import DataError
 from distsgd.runner.machine.lifeline import die_with_parent
 from distsgd.runner.machine.memory import keep_freed_memory
 from distsgd.runner.machine.sockets import make_room
-from distsgd.runner.randomness import seeded_torch
+from distsgd.runner.problems.randomness import seeded_torch
 
 AHEAD_BYTES = 1 << 28  # the limit on prefetched pixels, for all streams of a dataset together
 LEAST_AHEAD = 32  # a prefetched batch is cut into parts of at least this many images, as each part has a cost

@@ -6,10 +6,10 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
-from distsgd.runner import hub
 from distsgd.runner.data.fingerprint import of_content, of_files
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.hugging_face import quiet
+from distsgd.runner.problems import hub
+from distsgd.runner.problems.hugging_face import quiet
 
 MARKS = ("tokens", "text")  # the values of dataset.marks
 

@@ -31,7 +31,7 @@ from distsgd.runner.data import decoding, pictures
 from distsgd.runner.data.fingerprint import MOST_FILES, of_content
 from distsgd.runner.data.folders import Images, Listing
 from distsgd.runner.errors import DataError
-from distsgd.runner.hashes import remembered
+from distsgd.runner.problems.hashes import remembered
 
 ENDING, UNFINISHED = ".packed", ".unfinished"
 MAGIC, VERSION = b"distsgd images\r\n", 1

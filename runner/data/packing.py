@@ -27,8 +27,8 @@ from distsgd.runner.data.fingerprint import MOST_FILES
 from distsgd.runner.data.folders import Listing, unsplit
 from distsgd.runner.data.packed import HEADER, MAGIC, RECORD, VERSION, Pack, Record
 from distsgd.runner.errors import DataError
-from distsgd.runner.hashes import READERS, remembered
 from distsgd.runner.machine.locks import lock
+from distsgd.runner.problems.hashes import READERS, remembered
 
 QUALITY = 90  # of the JPEGs that are written
 LONGEST = 65_500  # a JPEG cannot have a longer side

@@ -14,7 +14,7 @@ from torch import Tensor
 
 from distsgd.core.seeds import stream_seed
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.randomness import generator, shuffled
+from distsgd.runner.problems.randomness import generator, shuffled
 
 MOST_LISTED = 1 << 24  # above this many samples (64 MB), the order of an epoch is computed on demand, not stored
 

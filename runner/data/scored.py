@@ -15,7 +15,7 @@ from torch import Tensor
 from distsgd.runner.data.dataset import Batch, Dataset, InMemory, batch_ranges
 from distsgd.runner.data.sampling import Sampler
 from distsgd.runner.data.tokens import MOST_LOGITS
-from distsgd.runner.randomness import shuffled
+from distsgd.runner.problems.randomness import shuffled
 
 MOST_KEPT = 2**25  # values
 

@@ -16,7 +16,7 @@ from torch import Tensor
 from distsgd.runner.data.files import note
 from distsgd.runner.data.sampling import Sampler
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.randomness import generator
+from distsgd.runner.problems.randomness import generator
 
 MOST_DRAWS = 100
 MOST_SHARES = 1 << 24  # classes times workers

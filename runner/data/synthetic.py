@@ -9,7 +9,7 @@ from torch.nn.functional import interpolate
 from distsgd.runner.data.dataset import Batch, InMemory
 from distsgd.runner.data.fingerprint import of_nothing
 from distsgd.runner.errors import require
-from distsgd.runner.randomness import generator
+from distsgd.runner.problems.randomness import generator
 
 GRID = 4  # an image is a smooth field given by its values on a 4x4 grid
 GREY, CONTRAST = 128.0, 40.0  # pixel = GREY + CONTRAST x field value, which saturates beyond about 3.2

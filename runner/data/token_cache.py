@@ -12,7 +12,7 @@ import numpy as np
 
 from distsgd.runner.data.files import found_whole, note
 from distsgd.runner.errors import DataError
-from distsgd.runner.hashes import cache_folder
+from distsgd.runner.problems.hashes import cache_folder
 
 ARRAYS = ("train.npy", "test.npy", "documents.npy")
 

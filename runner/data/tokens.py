@@ -15,7 +15,7 @@ from distsgd.runner.data.fingerprint import completed, of_arrays, of_large_files
 from distsgd.runner.data.sampling import Sampler
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.machine.devices import on_device
-from distsgd.runner.randomness import generator
+from distsgd.runner.problems.randomness import generator
 
 MOST_LOGITS = 1 << 25  # limits the size of an evaluation batch to 128 MB of float32 logits
 SAMPLED = 1 << 22  # tokens
@@ -72,7 +72,7 @@ class Tokens:
         bytes_per_token: the mean number of UTF-8 bytes per token in `test`, if it is known.
         fingerprint: a function that returns an identifier of the data. By default the tokens are hashed.
         files: the files from which the tokens are mapped. Their hashes are remembered.
-        corrections: the corrections that apply to these data (see runner/corrections.py).
+        corrections: the corrections that apply to these data (see runner/settings/corrections.py).
     """
 
     judged_by = "loss"

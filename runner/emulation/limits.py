@@ -10,7 +10,7 @@ from distsgd.runner.cluster import make
 from distsgd.runner.cluster.checks import ONE_OR_MORE, check_numbers, require_entry
 from distsgd.runner.emulation.cabling import is_delayed
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 SETTINGS = {
     "kernel/unprivileged_userns_clone": ("0", "1"),

@@ -16,7 +16,7 @@ from distsgd.runner.emulation import cabling, namespaces
 from distsgd.runner.emulation.cabling import Named
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.machine.lifeline import die_with, die_with_parent
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 PORT = 29500  # the run's store listens here; the port is always free in the switch's private network
 TIMEOUT_S = 60.0

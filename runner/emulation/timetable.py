@@ -8,7 +8,7 @@ from distsgd.core.clock import TrainingClock
 from distsgd.runner.cluster import make
 from distsgd.runner.emulation import cabling
 from distsgd.runner.emulation.switch import DUE
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 POLL_S = 0.005
 

@@ -16,7 +16,7 @@ from distsgd.runner.launchers.slurm_task import not_again, place
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 # The batch script prints these lines. It omits ENDS if it requeues the job.
 BEGINS = re.compile(r"^distsgd: job \S+ begins$", re.MULTILINE)

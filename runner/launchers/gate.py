@@ -14,7 +14,6 @@ from distsgd.core.network.streams import reason
 from distsgd.errors import as_typed
 from distsgd.runner import version
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.identity import active_groups, scoped
 from distsgd.runner.launchers import rendezvous
 from distsgd.runner.launchers.ports import PortTest
 from distsgd.runner.launchers.rendezvous import named
@@ -22,7 +21,8 @@ from distsgd.runner.launchers.roll_call import POLL_S, SILENT_BEATS, Machine, Ro
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import apart, is_bare
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import active_groups, scoped
+from distsgd.runner.settings.schema import Config
 
 SHARING_S = 60.0  # so long may the others take to show that they share node 0's folder
 COMMIT = "the commit of distsgd"

@@ -13,7 +13,6 @@ from rich.console import Console
 from rich.progress import Progress
 
 from distsgd.core.resources import cores
-from distsgd.runner.config import freeze
 from distsgd.runner.errors import InterruptedRunError, RunFailedError, StackError
 from distsgd.runner.launchers import local, slurm
 from distsgd.runner.launchers.failures import NO_SUMMARY
@@ -32,7 +31,8 @@ from distsgd.runner.runs.metrics import EVALUATED, duration, late_share, score_k
 from distsgd.runner.runs.run import ACTIVE
 from distsgd.runner.runs.siblings import Siblings
 from distsgd.runner.runs.throughput import speed_so_far, speed_written
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.config import freeze
+from distsgd.runner.settings.schema import Config
 
 Launch = Callable[[Path, Config], None]  # trains the run in a folder to its end; see `local.launch`
 Attempt = Generator[LaunchedRun, None, None]  # see `Sweep._run`

@@ -27,7 +27,7 @@ from distsgd.runner.launchers.supervisor import supervise
 from distsgd.runner.machine.sockets import make_room
 from distsgd.runner.runs import tracking
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.schema import Config, Settings
+from distsgd.runner.settings.schema import Config, Settings
 
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 STORE_S = 60  # the launchers wait at least so long for torch's store

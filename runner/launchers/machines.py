@@ -31,7 +31,7 @@ from distsgd.runner.launchers.stored_checkpoints import StoredCheckpoints
 from distsgd.runner.runs import checkpoints, meeting, tracking
 from distsgd.runner.runs.files import write_json
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 SHIPPING_BEATS = 5
 UPLOAD = "copy the checkpoint to the bucket"

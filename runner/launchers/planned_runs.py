@@ -14,10 +14,8 @@ from rich.console import Console
 
 from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.runner import version
-from distsgd.runner.config import freeze
 from distsgd.runner.configuration import changed_defaults, provenance, run_variables
 from distsgd.runner.errors import UnwritableError
-from distsgd.runner.identity import method_name
 from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.request.request import Request
 from distsgd.runner.runs import checkpoints, meeting, saved_model
@@ -25,7 +23,9 @@ from distsgd.runner.runs.files import Row, write_json, write_text, writing
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.run import damage
 from distsgd.runner.runs.siblings import Siblings
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.config import freeze
+from distsgd.runner.settings.identity import method_name
+from distsgd.runner.settings.schema import Config
 
 INITIAL_FILES = {"config.yaml", "overrides.txt", "environment.json", "state.json", "log"}
 NO_PROVENANCE = "; the run has no record of its code and data, which may have changed"

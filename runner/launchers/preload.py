@@ -1,8 +1,8 @@
 """The fork server imports this module once, so that each rank starts with its imports already loaded."""
 
 import distsgd.runner.launchers.process
-import distsgd.runner.quadratics  # noqa: F401
+import distsgd.runner.problems.quadratics  # noqa: F401
 from distsgd import models  # noqa: F401
-from distsgd.runner.identity import ledger
+from distsgd.runner.settings.identity import ledger
 
 ledger()  # each rank would take 20 ms to read it

@@ -23,12 +23,12 @@ from distsgd.runner.machine.devices import without_kernels
 from distsgd.runner.machine.halting import SIGNALS
 from distsgd.runner.machine.lifeline import die_with_parent
 from distsgd.runner.machine.memory import keep_freed_memory
-from distsgd.runner.randomness import seed_generators
+from distsgd.runner.problems.randomness import seed_generators
 from distsgd.runner.runs.files import write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import apart
 from distsgd.runner.runtimes.real.group import process_group
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.stacks.engines import simulate_together
 from distsgd.runner.training.elastic import train_elastically
 from distsgd.runner.training.train import train

@@ -16,7 +16,7 @@ from distsgd.core.real import interfaces
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.runs.files import Row, read_json, write_json
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 ADDRESS = "address.json"
 POLL_S = 0.1

@@ -36,7 +36,7 @@ from distsgd.runner.runs.files import Row, write_json
 from distsgd.runner.runs.order import shorten
 from distsgd.runner.runs.run import ACTIVE
 from distsgd.runner.runs.siblings import Siblings
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 SUBMISSIONS = "runs/.slurm"  # below results_dir
 MOST_CELLS = 500  # per array; SLURM's MaxArraySize is 1,001 by default, and each run's lock is an open file

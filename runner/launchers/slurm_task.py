@@ -22,7 +22,7 @@ from distsgd.runner.machine.memory import kept_until_exit
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.files import write_json
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 FIRST_PORT, PORTS = 20_000, 12_000  # the ids of jobs on one node differ by much less than PORTS
 ATTEMPT = ".json"  # after the path in AGAIN: the file that describes the attempt for after_kill.py

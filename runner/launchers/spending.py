@@ -6,12 +6,12 @@ from pathlib import Path
 
 from distsgd.runner.configuration.resolve import steps_of
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import chosen, method_name, settings_told
 from distsgd.runner.launchers.planned_runs import LaunchedRun
 from distsgd.runner.runs import checkpoints, configured
 from distsgd.runner.runs.finding import finished
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import chosen, method_name, settings_told
+from distsgd.runner.settings.schema import Config
 
 FLOPS = {"A100s": 60e12, "V100s": 9e12}
 """What they reach on ResNet-50, in mixed precision and in float32: see conf/cost/resnet50_{a100_fp16,v100_fp32}."""

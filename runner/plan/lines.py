@@ -8,7 +8,7 @@ from distsgd.runner.plan import one_machine
 from distsgd.runner.plan.planned_run import PlannedRun, resolved
 from distsgd.runner.request.compose import compose_all
 from distsgd.runner.request.request import Request
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 
 def plan_lines(request: Request, lines: Sequence[tuple[PlannedRun, Request]]) -> list[PlannedRun]:

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from distsgd.runner.request.compose import compose, naming
 from distsgd.runner.request.request import ComposedRun, Request
-from distsgd.runner.schema import Composed
+from distsgd.runner.settings.schema import Composed
 
 _DISTRIBUTED = re.compile(
     r"(algorithm|topology|compression|server|failures|sampling|nodes|evaluation\.model"

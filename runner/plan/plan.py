@@ -5,11 +5,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from distsgd.errors import as_typed
-from distsgd.runner.config import select
 from distsgd.runner.configuration import tuning
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.identity import chosen
 from distsgd.runner.machine import variables
 from distsgd.runner.plan import one_machine
 from distsgd.runner.plan.planned_run import PlannedRun, resolved
@@ -20,7 +18,9 @@ from distsgd.runner.request.compose import compose_all
 from distsgd.runner.request.mistakes import with_others
 from distsgd.runner.request.parsing import all_lines, lines_of, studies_of
 from distsgd.runner.request.request import ComposedRun, Request
-from distsgd.runner.schema import Composed, Config
+from distsgd.runner.settings.config import select
+from distsgd.runner.settings.identity import chosen
+from distsgd.runner.settings.schema import Composed, Config
 
 OF_RESOURCES = ("launcher.", "recording.", "checkpoint_every", "record_every", "offload", "save_model", "tensorboard")
 

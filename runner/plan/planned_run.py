@@ -7,7 +7,7 @@ from typing import NamedTuple
 from distsgd.runner.request.compose import naming
 from distsgd.runner.request.request import ComposedRun, Request
 from distsgd.runner.runs.folder import run_folder
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 
 class PlannedRun(NamedTuple):

@@ -14,8 +14,8 @@ from distsgd.runner.cluster.checks import is_number
 from distsgd.runner.cluster.cost import Cost
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.errors import ConfigError, DistsgdError
-from distsgd.runner.identity import chosen
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import chosen
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training import repetition
 from distsgd.runner.training.simulation import Simulation
 

@@ -12,7 +12,7 @@ from distsgd.core.choosing import RANKS, SPARSE, Facts
 from distsgd.core.layers import Layer, placed
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.codecs import speeds_of
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 
 def facts_of(config: Config, steps: float, shapes: Sequence[Sequence[int]]) -> Facts:

@@ -15,7 +15,7 @@ from distsgd.runner.data import prepare
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.request import Request
 from distsgd.runner.request.typed import key_of
-from distsgd.runner.schema import Composed, Config
+from distsgd.runner.settings.schema import Composed, Config
 from distsgd.runner.training.proportions import modelled_layers
 from distsgd.runner.training.simulation import Simulation
 

@@ -24,15 +24,15 @@ from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.graphs import make_graph
 from distsgd.runner.errors import require
-from distsgd.runner.identity import chosen
-from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.planning.clock import Asked
 from distsgd.runner.planning.jobs import state_vectors
 from distsgd.runner.planning.surviving import OPTIMIZER_VECTORS, Outlook
+from distsgd.runner.problems.optimizer import LocalOptimizer
 from distsgd.runner.report.formats import Column
 from distsgd.runner.runs.metrics import bytes_written
 from distsgd.runner.schedules import Span
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import chosen
+from distsgd.runner.settings.schema import Config
 
 TABLE = Path(__file__).with_name("memory.csv")
 GRAPH_STEPS = 16  # a topology's busiest worker is looked for in so many steps

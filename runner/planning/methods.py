@@ -11,12 +11,12 @@ from pathlib import Path
 
 from distsgd.core.conf.build import locate, nearest
 from distsgd.core.conf.options import options_of, read_option
-from distsgd.runner import identity
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.request import Request
-from distsgd.runner.schema import Composed, Config
+from distsgd.runner.settings import identity
+from distsgd.runner.settings.schema import Composed, Config
 
 TIMES_ALONE = ("launcher=simulated", "problem=none", "batch_size=1", "steps=120000", "dry_run=true")
 

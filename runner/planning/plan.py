@@ -22,7 +22,7 @@ from distsgd.runner.planning.jobs import job_of
 from distsgd.runner.planning.methods import on_cluster
 from distsgd.runner.planning.surviving import Hazard, Outlook, better, restarting
 from distsgd.runner.report.formats import Cell, Column, Table
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure

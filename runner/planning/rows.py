@@ -12,7 +12,7 @@ from distsgd.runner.planning.methods import on_cluster
 from distsgd.runner.planning.plan import ACCUMULATION, BASELINE, TARGET, Way, ways
 from distsgd.runner.planning.surviving import Hazard, better, restarting
 from distsgd.runner.request.typed import key_of
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 PERIODIC = ("local_sgd", "diloco", "streaming_diloco")
 USUAL = (BASELINE, *PERIODIC, "sgp")

@@ -13,7 +13,6 @@ from distsgd.core.choosing import CLEAR, Choice
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.caveats import caveats
 from distsgd.runner.cluster.codecs import described
-from distsgd.runner.identity import chosen
 from distsgd.runner.planning import memory
 from distsgd.runner.planning.plan import speed
 from distsgd.runner.racing.candidates import Candidate, kind_of
@@ -22,6 +21,7 @@ from distsgd.runner.racing.race import SEEDS, Race
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.report.labels import Labels
 from distsgd.runner.report.looks import STYLE, add_legend, show_spent
+from distsgd.runner.settings.identity import chosen
 
 
 class Guess:

@@ -14,7 +14,7 @@ from distsgd.runner.racing.candidates import Candidate
 from distsgd.runner.racing.ladder import Point
 from distsgd.runner.racing.lines import resolved
 from distsgd.runner.racing.task import Task, composed
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.lessons import Lesson
 from distsgd.runner.training.simulation import Simulation
 

@@ -6,7 +6,7 @@ from distsgd.runner.planning.surviving import Outlook
 from distsgd.runner.racing import usage
 from distsgd.runner.racing.candidates import Candidate
 from distsgd.runner.racing.task import Task
-from distsgd.runner.schema import Node
+from distsgd.runner.settings.schema import Node
 
 NOT_ARGUMENTS = ("_target_", "reference_lr", "clip_norm")
 TRAINED = "weights = [p for p in model.parameters() if p.requires_grad]"

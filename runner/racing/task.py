@@ -14,7 +14,6 @@ from distsgd.algorithms.compression.power_sgd import PowerSGD
 from distsgd.core.choosing import Choice, Facts
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.codecs import speeds_of
-from distsgd.runner.config import TUNE
 from distsgd.runner.configuration import tokenizing
 from distsgd.runner.configuration.factories import make_model
 from distsgd.runner.configuration.inherited import drop_unused_settings
@@ -29,7 +28,8 @@ from distsgd.runner.racing.lines import Line
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.request import Request
 from distsgd.runner.request.typed import key_of
-from distsgd.runner.schema import Composed, Config, Node
+from distsgd.runner.settings.config import TUNE
+from distsgd.runner.settings.schema import Composed, Config, Node
 
 SMALL = 100_000  # a model with at most this many parameters is raced itself
 STAND_INS = {

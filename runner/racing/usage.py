@@ -5,14 +5,14 @@ import shlex
 from dataclasses import replace
 
 from distsgd.runner.cluster import make
-from distsgd.runner.config import scaled_lr
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.planning.calibrated import adds_only_clusters
 from distsgd.runner.planning.clock import accumulating
 from distsgd.runner.planning.surviving import Outlook
 from distsgd.runner.racing.candidates import Candidate
 from distsgd.runner.racing.task import ONLY_SIMULATED, Task, composed, overridden, without
-from distsgd.runner.schema import Config, Node
+from distsgd.runner.settings.config import scaled_lr
+from distsgd.runner.settings.schema import Config, Node
 
 GPTS = {"gpt": 1e6, "gpt_10m": 1e7, "gpt_30m": 3e7, "gpt2_small": 1.2e8, "diloco_400m": 4e8}  # by their rough size
 

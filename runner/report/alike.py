@@ -3,12 +3,12 @@
 from collections import Counter
 from collections.abc import Iterable, Sequence
 
-from distsgd.runner.config import RATES
 from distsgd.runner.report import frames
 from distsgd.runner.report.derived import Frame, frame_of, is_in_steps, records, said_once
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.metrics import header_of
 from distsgd.runner.runs.order import Key, grouped, shorten
+from distsgd.runner.settings.config import RATES
 
 METHOD_KEYS = ("method", "algorithm", "variant")
 TASK = ("dataset", "model", "problem", "sampling", "shards", "clock", "scale", "time_as_for")

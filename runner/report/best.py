@@ -4,12 +4,12 @@ import math
 from collections.abc import Sequence
 from dataclasses import replace
 
-from distsgd.runner.config import RATES
 from distsgd.runner.report.alike import CONDITIONS, METHOD_KEYS, TASK, conditions_of, task_of
 from distsgd.runner.report.formats import Table
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.metrics import direction_of, header_of, written
 from distsgd.runner.runs.order import grouped, is_number
+from distsgd.runner.settings.config import RATES
 
 _CHOICES = ("lr", *RATES, "optimizer", "evaluated_model", "provenance")  # runs that differ only here always do
 

@@ -4,13 +4,13 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, TypeAlias
 
 from distsgd.errors import as_typed
-from distsgd.runner.config import RATES
-from distsgd.runner.identity import PROVENANCE, method, settings_in
 from distsgd.runner.report.provenance import SETUP, with_provenance
 from distsgd.runner.report.shards import with_shards
 from distsgd.runner.runs.differences import differing
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.order import grouped
+from distsgd.runner.settings.config import RATES
+from distsgd.runner.settings.identity import PROVENANCE, method, settings_in
 
 if TYPE_CHECKING:
     import pandas as pd

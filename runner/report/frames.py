@@ -7,9 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from distsgd.errors import as_typed
-from distsgd.runner.config import has, select
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import GROUPS, ledger
 from distsgd.runner.report import baseline, curves
 from distsgd.runner.report.derived import (
     Frame,
@@ -34,6 +32,8 @@ from distsgd.runner.runs.metrics import (
 )
 from distsgd.runner.runs.order import as_meant, grouped, is_number, natural_order, shorten, unknown_name
 from distsgd.runner.runs.run import COUNTS, Run, is_scalar
+from distsgd.runner.settings.config import has, select
+from distsgd.runner.settings.identity import GROUPS, ledger
 
 Target = float | Mapping[str, float]  # a top-1 or a loss, or {"top1": ..., "loss": ...}
 MODEL_SCORES = ("top1", "top5", "error", "loss", "perplexity", "bits_per_byte")  # these depend on the evaluated model

@@ -7,12 +7,12 @@ from pathlib import Path, PurePosixPath
 
 from distsgd.core.conf import names
 from distsgd.core.conf.build import targets
-from distsgd.runner.corrections import OF_DATA
-from distsgd.runner.identity import GROUPS, PROVENANCE
 from distsgd.runner.runs import archives, configured, kept_files
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import Key, grouped
+from distsgd.runner.settings.corrections import OF_DATA
+from distsgd.runner.settings.identity import GROUPS, PROVENANCE
 
 SETUP = (
     *("algorithm", "variant", "settings", "topology", "dataset", "model", "problem"),

@@ -4,12 +4,12 @@ import contextlib
 from collections.abc import Iterable, Sequence
 
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import chosen, ledger
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import grouped, shorten
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import chosen, ledger
+from distsgd.runner.settings.schema import Config
 
 _MACHINES = ("sampling", "nodes", "gpus_per_node")
 

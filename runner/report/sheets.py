@@ -3,7 +3,6 @@
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
-from distsgd.runner.config import RATES
 from distsgd.runner.report import captions, frames
 from distsgd.runner.report.alike import SIZES, followers, kept_apart
 from distsgd.runner.report.derived import Frame, records, said_once
@@ -12,6 +11,7 @@ from distsgd.runner.report.naming import for_a_figure
 from distsgd.runner.report.spreading import once_each, spread, spread_note
 from distsgd.runner.runs.metrics import header_of
 from distsgd.runner.runs.order import Key, grouped, in_order, shorten
+from distsgd.runner.settings.config import RATES
 
 _TASK = ("dataset", "model", "problem")  # panels that differ in these have their own y axes
 _MOST_RATES = 24  # in a caption

@@ -7,15 +7,15 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
-from distsgd.runner.config import RATES, TUNE
-from distsgd.runner.identity import PROVENANCE
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.finding import is_trial
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.order import Key, shorten
 from distsgd.runner.runs.run import ACTIVE, COUNTS, Run
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.config import RATES, TUNE
+from distsgd.runner.settings.identity import PROVENANCE
+from distsgd.runner.settings.schema import Config
 
 NOT_STARTED = "not started"
 _NOT_TUNED = "not tuned"

@@ -21,16 +21,16 @@ from typing import Any
 from distsgd.core.conf.build import nearest
 from distsgd.core.conf.yaml_files import IN_A_FOLDER, find_yaml, read_yaml
 from distsgd.core.text import read_text
-from distsgd.runner.config import RATES, TUNE, conf_dir
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.identity import is_outside
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.file_format import SCALES, check_format, file_error
 from distsgd.runner.request.fitting import uses_graph
 from distsgd.runner.request.own_code import OWN_CODE
 from distsgd.runner.request.request import Request, Setting
 from distsgd.runner.request.typed import settings
+from distsgd.runner.settings.config import RATES, TUNE, conf_dir
+from distsgd.runner.settings.identity import is_outside
 
 WITHOUT_PRESET = {
     "virtual": {"launcher": "simulated"},

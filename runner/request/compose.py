@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Any
 
 from distsgd import models
-from distsgd.runner.config import conf_dir
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.machine.slurm import why_no_slurm
 from distsgd.runner.request.request import ComposedRun, Request
+from distsgd.runner.settings.config import conf_dir
 
 _COMPOSERS: dict[str, Any] = {}
 """A composer of the built-in options for each meaning of launcher=auto. A user's files may change, so are not kept."""

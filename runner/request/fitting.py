@@ -13,13 +13,13 @@ from dataclasses import dataclass
 from distsgd.core.conf import letters, names
 from distsgd.core.conf.build import locate, targets
 from distsgd.core.conf.options import RUNNER_KEYS
-from distsgd.runner.config import has, select
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import chosen, ledger_entry
 from distsgd.runner.request.own_code import with_targets
 from distsgd.runner.request.typed import key_of
-from distsgd.runner.schema import Composed, Config, Node
+from distsgd.runner.settings.config import has, select
+from distsgd.runner.settings.identity import chosen, ledger_entry
+from distsgd.runner.settings.schema import Composed, Config, Node
 
 Words = tuple[str, ...]
 OF_THE_RUNNER = {

@@ -13,10 +13,10 @@ from omegaconf import OmegaConf
 from omegaconf.errors import GrammarParseError
 
 from distsgd.errors import ConfigError, as_typed, require
-from distsgd.runner.config import conf_dir, has, select
 from distsgd.runner.request import own_code, typed
 from distsgd.runner.request.parsing import with_full_keys
 from distsgd.runner.request.request import Request, Setting
+from distsgd.runner.settings.config import conf_dir, has, select
 
 KEY = re.compile(r"\+{0,2}[A-Za-z_][\w./@-]*")
 NAME = re.compile(r"(?!(true|false|null|-?inf|nan|[\d_.e-]+)$)[\w./:-]+", re.ASCII | re.IGNORECASE)

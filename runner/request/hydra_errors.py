@@ -13,11 +13,11 @@ from omegaconf import DictConfig, OmegaConf, errors
 
 from distsgd.core.conf import letters
 from distsgd.core.conf.build import misplaced, nearest
-from distsgd.runner.config import conf_dir
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import VIRTUAL_GROUPS
 from distsgd.runner.request.typed import TOP, built_in_options, key_of, refusal
-from distsgd.runner.schema import EvaluationSchema, RecordingSchema, Schema
+from distsgd.runner.settings.config import conf_dir
+from distsgd.runner.settings.identity import VIRTUAL_GROUPS
+from distsgd.runner.settings.schema import EvaluationSchema, RecordingSchema, Schema
 
 NO_KEY = "there is no such key"
 NOT_A_PRESET = (
@@ -53,7 +53,7 @@ def check_keys(composed: DictConfig) -> None:
 def explained(words: list[str], folders: Sequence[Path]) -> Iterator[None]:
     """Translate the errors raised while a line is composed. `folders` hold the user's options."""
     for word in words:
-        if word.startswith("~"):  # a run without a key would look older than the key: see runner.identity
+        if word.startswith("~"):  # a run without a key would look older than the key: see runner.settings.identity
             raise refusal(word, "a key cannot be removed", "set it to the value that you want")
     try:
         yield

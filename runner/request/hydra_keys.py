@@ -11,11 +11,11 @@ from typing import Any
 
 from distsgd.core.conf import secrets
 from distsgd.errors import ConfigError, as_typed
-from distsgd.runner.config import has, select
 from distsgd.runner.configuration.run_variables import ENV_SET, VARIABLES
 from distsgd.runner.data.files import note
-from distsgd.runner.identity import flat
-from distsgd.runner.schema import Node
+from distsgd.runner.settings.config import has, select
+from distsgd.runner.settings.identity import flat
+from distsgd.runner.settings.schema import Node
 
 UNUSED = {
     r"hydra\.(run|sweep)\.(sub)?dir|hydra\.output_subdir": "write results_dir=DIR; each run gets a folder there",

@@ -4,11 +4,11 @@ import re
 from collections.abc import Callable
 
 from distsgd.core.conf.build import as_config_error
-from distsgd.runner import quantities
-from distsgd.runner.config import AT_LEAST
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.request.request import Request
-from distsgd.runner.yaml_numbers import COUNTS
+from distsgd.runner.settings import quantities
+from distsgd.runner.settings.config import AT_LEAST
+from distsgd.runner.settings.yaml_numbers import COUNTS
 
 MAX_ERRORS = 8
 

@@ -16,11 +16,11 @@ from omegaconf import OmegaConf
 from distsgd.core.conf.options import extended
 from distsgd.core.conf.yaml_files import find_yaml, read_yaml
 from distsgd.errors import ConfigError, as_typed
-from distsgd.runner.config import conf_dir
 from distsgd.runner.data.files import notes
 from distsgd.runner.request import hydra_keys
 from distsgd.runner.request.typed import built_in_options
-from distsgd.runner.schema import Node, Schema
+from distsgd.runner.settings.config import conf_dir
+from distsgd.runner.settings.schema import Node, Schema
 
 USER = "user"  # the provider of a user's folder in Hydra's search path
 ConfigStore.instance().store(name="schema", node=Schema)

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import NamedTuple, Self
 
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.schema import Composed
+from distsgd.runner.settings.schema import Composed
 
 SWEEP_FLAGS = ("-m", "--multirun")
 FOLDER_FLAGS = ("--config-dir", "-cd")

@@ -10,13 +10,13 @@ from difflib import get_close_matches
 
 from distsgd.core.conf import letters
 from distsgd.core.conf.build import dotted, locate
-from distsgd.runner.config import conf_dir, select
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import VIRTUAL_GROUPS
 from distsgd.runner.request.compose import compose_all
 from distsgd.runner.request.request import Request, Setting
 from distsgd.runner.request.typed import TOP, built_in_options
-from distsgd.runner.schema import Composed
+from distsgd.runner.settings.config import conf_dir, select
+from distsgd.runner.settings.identity import VIRTUAL_GROUPS
+from distsgd.runner.settings.schema import Composed
 
 FOREIGN_NAMES = {  # our key -> what other programs call it
     "optimizer.lr": ["learning_rate", "eta"],

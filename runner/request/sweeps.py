@@ -23,15 +23,15 @@ from omegaconf import DictConfig, OmegaConf, errors, open_dict
 
 from distsgd import models
 from distsgd.core.graphs.naming import is_path, short_name
-from distsgd.runner import yaml_numbers
-from distsgd.runner.config import MOST_RUNS, checked, has, plain, select
 from distsgd.runner.configuration import protection
 from distsgd.runner.errors import require
 from distsgd.runner.request import fitting, hydra_errors, own_code
 from distsgd.runner.request.option_files import OwnFolders
 from distsgd.runner.request.request import ComposedRun, Request
 from distsgd.runner.request.typed import refusal
-from distsgd.runner.schema import Composed, Node
+from distsgd.runner.settings import yaml_numbers
+from distsgd.runner.settings.config import MOST_RUNS, checked, has, plain, select
+from distsgd.runner.settings.schema import Composed, Node
 
 ESSENTIAL_OPTIMIZERS = ("plain_sgd", "signed_sgd", "inner_muon")
 """A method that chooses one of these depends on it, so a model's default optimizer does not replace it."""

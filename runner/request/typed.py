@@ -8,12 +8,12 @@ from dataclasses import fields
 from pathlib import Path
 
 from distsgd.core.conf.yaml_files import IN_A_FOLDER, read_yaml
-from distsgd.runner.config import conf_dir
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.request import hydra_keys
 from distsgd.runner.request.own_code import with_targets
 from distsgd.runner.request.request import FLAGS_WITH_VALUE, Request
-from distsgd.runner.schema import Node, Schema
+from distsgd.runner.settings.config import conf_dir
+from distsgd.runner.settings.schema import Node, Schema
 
 VALUES_OF_FLAGS = {
     **dict.fromkeys(("--cfg", "-c"), ("job", "hydra", "all")),

@@ -15,11 +15,11 @@ from pathlib import Path, PosixPath, PurePath, PurePosixPath
 import distsgd
 from distsgd.core.conf import secrets
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.identity import PROVENANCE, flat
 from distsgd.runner.machine import locks
 from distsgd.runner.runs import configured, kept_files
 from distsgd.runner.runs.files import read_json, write_output
 from distsgd.runner.runs.run import damage
+from distsgd.runner.settings.identity import PROVENANCE, flat
 
 ENDING = ".tar.xz"
 FILES = ("config.yaml", "state.json", "summary.json", "evaluations.jsonl", "overrides.txt", "environment.json")

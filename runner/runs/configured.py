@@ -12,9 +12,9 @@ import yaml
 
 from distsgd.core.conf.yaml_files import SafeLoader
 from distsgd.core.text import read_text
-from distsgd.runner.config import time_as_for
-from distsgd.runner.identity import NAMED, chosen, provenance, settings, variant
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.config import time_as_for
+from distsgd.runner.settings.identity import NAMED, chosen, provenance, settings, variant
+from distsgd.runner.settings.schema import Config
 
 _ENTRY = rb"(?m)^%b:.*\n(?:[ -].*\n|\n)*"
 """A top-level key with its value. Entries are parsed and cached one by one, because runs share most of them."""

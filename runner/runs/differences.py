@@ -6,10 +6,10 @@ from pathlib import Path
 
 from distsgd.core.graphs.naming import OF_READING
 from distsgd.errors import as_typed
-from distsgd.runner.identity import PROVENANCE, added_later, ledger, scoped
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.order import as_meant
+from distsgd.runner.settings.identity import PROVENANCE, added_later, ledger, scoped
 
 _NAMED_ELSEWHERE = ("_target_", *PROVENANCE)  # a summary has these in a shorter form
 

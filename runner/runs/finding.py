@@ -9,13 +9,13 @@ from pathlib import Path
 from typing import Any
 
 from distsgd.errors import as_typed, require
-from distsgd.runner import config as configs
-from distsgd.runner.identity import GROUPS, as_before, flat
 from distsgd.runner.runs import archives, configured
 from distsgd.runner.runs.copies import without_copies
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import as_meant, natural_order, shorten, unknown_name
 from distsgd.runner.runs.run import Run, is_scalar, read
+from distsgd.runner.settings import config as configs
+from distsgd.runner.settings.identity import GROUPS, as_before, flat
 
 Notify = Callable[[str], None]
 _RUN_FILES = {"config.yaml", "state.json", "summary.json"}

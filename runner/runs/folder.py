@@ -17,11 +17,11 @@ from typing import Any
 from distsgd.core.conf import names, secrets
 from distsgd.core.conf.build import renamed
 from distsgd.runner.errors import ConfigError, UnwritableError, require
-from distsgd.runner.identity import chosen, identity
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.files import BLOCK, Row, read_json, unwritable, write_json, writing
 from distsgd.runner.runs.permissions import exists, refusal
-from distsgd.runner.schema import Config, Settings
+from distsgd.runner.settings.identity import chosen, identity
+from distsgd.runner.settings.schema import Config, Settings
 
 
 class _Inside:

@@ -13,7 +13,7 @@ from distsgd.core.meeting.store import Store
 from distsgd.core.network.sockets import parse_address
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.runs.files import read_json
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 SETTING, FILE = "launcher.rendezvous", "machines.json"
 NEEDS_ALL = "type the command again on all machines. With failures.collective=continue, the others would train on"

@@ -13,7 +13,6 @@ from typing import Any
 from distsgd.core.conf.secrets import is_exposed
 from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.core.text import read_text
-from distsgd.runner.identity import PROVENANCE, identity, method, named_today
 from distsgd.runner.machine.locks import deserted, lock_file
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.differences import settings_in_file
@@ -23,6 +22,7 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.metrics import METRICS, has_optimum, score_key
 from distsgd.runner.runs.order import as_meant, is_number, shorten
 from distsgd.runner.runs.throughput import rates_of
+from distsgd.runner.settings.identity import PROVENANCE, identity, method, named_today
 
 STATUSES = ("queued", "running", "finished", "failed", "interrupted")
 ACTIVE = ("queued", "running")

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.files import read_json, write_json
 from distsgd.runner.runs.permissions import exists
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 WEIGHTS, PRETRAINED, PICKLED = NAMES = "model.safetensors", "model", "model.pt"
 REPORT = "log/model.json"

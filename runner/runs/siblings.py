@@ -7,7 +7,7 @@ from typing import Any
 
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.folder import RunFolder, group_folders
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 UNREADABLE = (OSError, ValueError, LookupError, TypeError, AttributeError)  # what a damaged run raises
 Stored = tuple[Path, Config]

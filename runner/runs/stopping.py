@@ -7,7 +7,7 @@ from typing import Any, Literal
 
 from distsgd.runner.runs.divergence import ends_runs, has_diverged
 from distsgd.runner.runs.metrics import score_key
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 BLOWN_UP = 1e6  # times the first evaluation's loss; an overflow may come much later
 

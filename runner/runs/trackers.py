@@ -13,10 +13,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
-from distsgd.runner.identity import flat, method_name
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import flat, method_name
+from distsgd.runner.settings.schema import Config
 
 AXES = ("step", "epoch", "samples", "time_s")
 OF_ANOTHER_RUN = re.compile(

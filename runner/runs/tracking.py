@@ -10,7 +10,7 @@ from pathlib import Path
 
 from distsgd.runner.runs.files import read_json, write_json
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 START_S, END_S = 30.0, 300.0  # the longest waits for a tracker
 

@@ -23,7 +23,7 @@ from distsgd.core.stand_in import STAND_IN
 from distsgd.core.torch_shortcuts import get_buffer, keep_shared, set_buffer
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.data.dataset import Batches, together
-from distsgd.runner.problem import Problem
+from distsgd.runner.problems.problem import Problem
 
 Gradients = tuple[Sequence[Tensor], Sequence[Vector]]  # a loss () and a gradient (d,) for each GPU of a worker
 Item = TypeVar("Item")

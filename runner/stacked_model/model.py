@@ -8,8 +8,8 @@ from functools import cached_property
 import torch
 from torch import Tensor, nn
 
-from distsgd.runner.problem import Problem
-from distsgd.runner.randomness import kept_generators, seeded_torch
+from distsgd.runner.problems.problem import Problem
+from distsgd.runner.problems.randomness import kept_generators, seeded_torch
 from distsgd.runner.stacked_model import layers
 from distsgd.runner.stacked_model.passes import Key, Pass
 from distsgd.runner.stacked_model.recording import Recording, record, require

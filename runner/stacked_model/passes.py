@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 import torch
 from torch import Tensor
 
-from distsgd.runner.randomness import generator
+from distsgd.runner.problems.randomness import generator
 
 Key = tuple[int, tuple[int, ...]]  # a problem's seed, and the key of one gradient
 Backward = Callable[[Tensor, bool], Sequence[Tensor]]

@@ -6,7 +6,7 @@ import torch
 from torch import Tensor
 from torch.nn import functional as F  # noqa: N812  torch's usual name
 
-from distsgd.runner.losses import IGNORED
+from distsgd.runner.problems.losses import IGNORED
 
 
 def scores_of(logits: Tensor, labels: Tensor) -> Tensor:

@@ -11,7 +11,7 @@ import torch
 from distsgd.runner.cluster import make
 from distsgd.runner.runtimes.stacked.script import Script, Step, layout_of, replay
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.repetition import TURNS, WINDOW, counters_of, is_steady
 from distsgd.runner.training.simulation import Simulation
 from distsgd.runner.training.task import Task

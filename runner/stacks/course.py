@@ -15,7 +15,7 @@ from distsgd.runner.runs.files import Row, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.stopping import Progress
 from distsgd.runner.runtimes.stacked.learner import Learner
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.stacks.compression import VirtualCompressor
 from distsgd.runner.training.lessons import Lesson
 from distsgd.runner.training.saving import Weights, save_model

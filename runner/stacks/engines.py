@@ -22,13 +22,13 @@ from distsgd.core.conf.build import targets
 from distsgd.runner.cluster import make
 from distsgd.runner.configuration import code_fingerprint
 from distsgd.runner.errors import DataError
-from distsgd.runner.identity import VIRTUAL_GROUPS
-from distsgd.runner.randomness import seed_generators
+from distsgd.runner.problems.randomness import seed_generators
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.tracking import tracked
 from distsgd.runner.runtimes.stacked.worker import DifferentRunsError, rate_of, seed_of
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import VIRTUAL_GROUPS
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.stacks.course import Course, Run
 from distsgd.runner.stacks.stack import train_stack
 from distsgd.runner.training import lessons

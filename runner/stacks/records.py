@@ -11,7 +11,7 @@ from distsgd.runner.runs.divergence import has_diverged
 from distsgd.runner.runs.files import Row, RowWriter
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.run import write_summary
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.stacks.course import Course, Outcome
 from distsgd.runner.training import lessons
 from distsgd.runner.training.recording import SAMPLE

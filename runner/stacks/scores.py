@@ -7,7 +7,7 @@ import torch
 from torch import Tensor
 
 from distsgd.runner.data.scored import Scored
-from distsgd.runner.quadratics import StackedSquares
+from distsgd.runner.problems.quadratics import StackedSquares
 from distsgd.runner.runs.files import Row, finite
 from distsgd.runner.runtimes.gradients import copied
 from distsgd.runner.stacked_model.model import StackedModel

@@ -10,9 +10,9 @@ from typing import Any
 
 from distsgd.runner.cluster import make
 from distsgd.runner.errors import UnwritableError
-from distsgd.runner.identity import VIRTUAL_GROUPS
 from distsgd.runner.runs import checkpoints
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import VIRTUAL_GROUPS
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.stacks.clock import Clock
 from distsgd.runner.stacks.course import Course
 from distsgd.runner.stacks.records import Record, Timeline

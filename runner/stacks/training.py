@@ -15,16 +15,16 @@ from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.worker import Worker
 from distsgd.core.serialization import decode, encode, instances_in
 from distsgd.core.survival import methods_in, only_descends, steps_in_place
-from distsgd.runner import config as configs
 from distsgd.runner.cluster import make
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.graphs import make_graph
-from distsgd.runner.randomness import states_of_generators
+from distsgd.runner.problems.randomness import states_of_generators
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runtimes.stacked.rows import NotStackableError, by_rows, has_rows, matrices, vectors
 from distsgd.runner.runtimes.stacked.script import Script, Step
 from distsgd.runner.runtimes.stacked.worker import Plan, StackedWorker, Started
+from distsgd.runner.settings import config as configs
 from distsgd.runner.stacks.course import Course, Outcome
 from distsgd.runner.stacks.scores import scorer_for
 

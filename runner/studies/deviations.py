@@ -7,10 +7,7 @@ from functools import lru_cache
 from typing import Any
 
 from distsgd.errors import as_typed
-from distsgd.runner import identity
-from distsgd.runner.config import follows_rule, known_lr
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import GROUPS, VIRTUAL_GROUPS, flat, is_outside, method_name
 from distsgd.runner.request import catalogue
 from distsgd.runner.request.compose import compose_built_in
 from distsgd.runner.request.file_format import ON_A_CLUSTER
@@ -18,7 +15,10 @@ from distsgd.runner.request.request import Request
 from distsgd.runner.runs.files import read_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.run import Run
-from distsgd.runner.schema import Settings
+from distsgd.runner.settings import identity
+from distsgd.runner.settings.config import follows_rule, known_lr
+from distsgd.runner.settings.identity import GROUPS, VIRTUAL_GROUPS, flat, is_outside, method_name
+from distsgd.runner.settings.schema import Settings
 
 IMAGENET = 1_281_167  # training images
 NETWORK = re.compile(r"(NCCL|RCCL|GLOO|UCX|FI)_(?!DEBUG|LOG).*")

@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from distsgd.runner.identity import is_outside
 from distsgd.runner.report.unfinished import NOT_STARTED
 from distsgd.runner.request.request import Request, Setting
 from distsgd.runner.runs.run import Run
-from distsgd.runner.schema import Settings
+from distsgd.runner.settings.identity import is_outside
+from distsgd.runner.settings.schema import Settings
 
 MOST_LINES = 24
 

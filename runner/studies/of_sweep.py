@@ -3,11 +3,11 @@
 import hashlib
 from collections.abc import Sequence
 
-from distsgd.runner.config import RATES
-from distsgd.runner.identity import is_outside
 from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.request.catalogue import Study
 from distsgd.runner.request.request import Request, Setting
+from distsgd.runner.settings.config import RATES
+from distsgd.runner.settings.identity import is_outside
 
 NO_PANELS = ("algorithm", "compression", "seed", "tuning", "optimizer", "cluster", "cost")  # they tell lines apart
 MOST_COMBINATIONS = 12  # each gets a panel

@@ -14,8 +14,6 @@ from pathlib import Path
 from typing import Any
 
 from distsgd.errors import as_typed
-from distsgd.runner import identity
-from distsgd.runner.config import follows_rule
 from distsgd.runner.report.unfinished import NOT_STARTED
 from distsgd.runner.request import catalogue
 from distsgd.runner.request.compose import compose_built_in
@@ -25,7 +23,9 @@ from distsgd.runner.runs.files import read_json
 from distsgd.runner.runs.finding import of_preset
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.run import Run
-from distsgd.runner.schema import Settings
+from distsgd.runner.settings import identity
+from distsgd.runner.settings.config import follows_rule
+from distsgd.runner.settings.schema import Settings
 from distsgd.runner.studies.deviations import LENGTH, deviations_of, other_data
 from distsgd.runner.studies.missing import MissingRun
 

@@ -5,8 +5,6 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from distsgd.runner import identity
-from distsgd.runner.config import known_lr
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.report.unfinished import NOT_STARTED, of_searches, stand_in
@@ -17,7 +15,9 @@ from distsgd.runner.runs import configured
 from distsgd.runner.runs.finding import finished, of_preset, read_run
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.run import Run
-from distsgd.runner.schema import Composed, Config, Settings
+from distsgd.runner.settings import identity
+from distsgd.runner.settings.config import known_lr
+from distsgd.runner.settings.schema import Composed, Config, Settings
 from distsgd.runner.studies.deviations import deviations_of, mixed_machines, other_data
 from distsgd.runner.studies.missing import MissingRun
 

@@ -24,7 +24,7 @@ from distsgd.runner.runs.files import read_json, write_json, write_text
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import apart
 from distsgd.runner.runs.shared_tensors import Content, Gather, without_copies
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.by_time import Timer
 from distsgd.runner.training.components import Parts
 from distsgd.runner.training.evaluation import gather, gather_json

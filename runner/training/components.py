@@ -15,7 +15,6 @@ from distsgd.core.real.driver import iterates
 from distsgd.core.real.mesh import Mesh, SharedBatchQueue
 from distsgd.core.survival import methods_in, steps_ahead, steps_in_place
 from distsgd.runner.cluster import make
-from distsgd.runner.config import iterations
 from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import (
     make_algorithm,
@@ -29,14 +28,15 @@ from distsgd.runner.data.clients import Shards
 from distsgd.runner.data.dataset import Batches, Dataset
 from distsgd.runner.data.loading import Stream
 from distsgd.runner.data.sampling import Limited, QueuedBatches, Sampler
-from distsgd.runner.pieces import is_large
-from distsgd.runner.precision import dataset_on, speedups_on
-from distsgd.runner.problem import Problem
+from distsgd.runner.problems.pieces import is_large
+from distsgd.runner.problems.precision import dataset_on, speedups_on
+from distsgd.runner.problems.problem import Problem
 from distsgd.runner.runtimes.attendance import Attendance
 from distsgd.runner.runtimes.real.in_place import InPlaceSteps
 from distsgd.runner.runtimes.real.modelled import Modelled
 from distsgd.runner.runtimes.real.processes import ProcessWorker
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.config import iterations
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.proportions import whole_bytes
 
 

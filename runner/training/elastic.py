@@ -23,7 +23,7 @@ from distsgd.runner.machine.halting import SIGNALS
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import apart, team_of
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.incarnation import Incarnation
 
 

@@ -20,12 +20,12 @@ from distsgd.core.real.mesh import Mesh
 from distsgd.runner.data.dataset import Dataset
 from distsgd.runner.data.sampling import Limited, Sampler
 from distsgd.runner.data.scored import Scored
-from distsgd.runner.pieces import pieces_of
-from distsgd.runner.problem import Problem, Score
-from distsgd.runner.randomness import kept_generators
+from distsgd.runner.problems.pieces import pieces_of
+from distsgd.runner.problems.problem import Problem, Score
+from distsgd.runner.problems.randomness import kept_generators
 from distsgd.runner.runs.files import Row, finite
 from distsgd.runner.runtimes.gradients import copied
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.saving import Keep, Weights
 
 RECALIBRATION_BATCHES = 20

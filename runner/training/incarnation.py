@@ -25,7 +25,7 @@ from distsgd.runner.runs.files import Row, RowWriter, read_json, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import NEEDS_ALL, apart
 from distsgd.runner.runs.run import write_summary
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.by_time import Forecast, Timer, anyone_saves
 from distsgd.runner.training.checkpointing import (
     check_resumable,

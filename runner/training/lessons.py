@@ -18,11 +18,11 @@ import torch
 
 from distsgd.algorithms.worker import Vector
 from distsgd.runner.cluster.make import is_predictable
-from distsgd.runner.identity import VIRTUAL_GROUPS, content
 from distsgd.runner.runs.files import Row, read_json, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runtimes.gradients import NoGradients, Work
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import VIRTUAL_GROUPS, content
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.virtual_evaluation import Snapshots
 
 POSITION = ("step", "epoch", "samples", "time_s", "clock")  # the keys of an evaluation that are not scores

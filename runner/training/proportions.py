@@ -9,8 +9,8 @@ from distsgd.algorithms.compression.encoding import Compression
 from distsgd.algorithms.worker import Algorithm
 from distsgd.core.conf.build import build
 from distsgd.core.layers import Layer, placed
-from distsgd.runner.problem import Problem
-from distsgd.runner.schema import Config
+from distsgd.runner.problems.problem import Problem
+from distsgd.runner.settings.schema import Config
 
 
 def whole_bytes(config: Config, problem: Problem, algorithm: Algorithm, compression: Compression | None) -> int:

@@ -15,12 +15,12 @@ import torch
 from distsgd.core.clock import TimeBreakdown
 from distsgd.core.conf.graphs import gossip_rate
 from distsgd.runner.cluster import make
-from distsgd.runner.config import iterations
 from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.graphs import make_graph
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.config import iterations
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.recording import Recorder
 from distsgd.runner.training.simulation import Simulation
 

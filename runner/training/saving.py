@@ -15,13 +15,14 @@ from torch import Tensor, nn
 
 from distsgd.core import weights_file
 from distsgd.models.layers import set_dropout_generator
-from distsgd.runner import data, hugging_face, preprocessing
+from distsgd.runner import data
 from distsgd.runner.data.dataset import Dataset, InMemory
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.network import plain_network
-from distsgd.runner.problem import Problem
+from distsgd.runner.problems import hugging_face, preprocessing
+from distsgd.runner.problems.network import plain_network
+from distsgd.runner.problems.problem import Problem
 from distsgd.runner.runs import saved_model
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 ROOM = 1 << 18  # bytes that the model must leave free for the last rows and the summary
 log = logging.getLogger("distsgd")

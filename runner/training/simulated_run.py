@@ -11,7 +11,7 @@ from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.metrics import SCORES
 from distsgd.runner.runs.run import write_summary
 from distsgd.runner.runtimes.gradients import Batched
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training import lessons, repetition
 from distsgd.runner.training.recording import Journal, Recorder
 from distsgd.runner.training.saving import save_model

@@ -12,20 +12,20 @@ from distsgd.algorithms.worker import Algorithm, Group, Vector
 from distsgd.core.layers import placed
 from distsgd.core.member import Saved
 from distsgd.core.stand_in import STAND_IN
-from distsgd.runner import config as configs
 from distsgd.runner.cluster import make
 from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import make_algorithm, make_optimizer
 from distsgd.runner.configuration.graphs import make_graph
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.machine.memory import seldom_collecting
-from distsgd.runner.optimizer import LocalOptimizer
+from distsgd.runner.problems.optimizer import LocalOptimizer
 from distsgd.runner.runtimes.attendance import Attendance
 from distsgd.runner.runtimes.gradients import Echo, NoGradients, Pool, Replicas, Source
 from distsgd.runner.runtimes.virtual.failure_injection import Mishaps
 from distsgd.runner.runtimes.virtual.messages import LocalBatchQueue
 from distsgd.runner.runtimes.virtual.simulator import Cluster, VirtualWorker
-from distsgd.runner.schema import Config
+from distsgd.runner.settings import config as configs
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.proportions import modelled_layers, whole_bytes
 from distsgd.runner.training.task import Task
 

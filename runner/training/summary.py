@@ -5,12 +5,12 @@ from collections.abc import Mapping
 import torch
 from torch import Tensor
 
-from distsgd.runner import config as configs
-from distsgd.runner.identity import VIRTUAL_GROUPS, chosen, identity, provenance, settings, variant
-from distsgd.runner.precision import precision_on
+from distsgd.runner.problems.precision import precision_on
 from distsgd.runner.runs.files import Row, finite
 from distsgd.runner.runs.throughput import throughput
-from distsgd.runner.schema import Config
+from distsgd.runner.settings import config as configs
+from distsgd.runner.settings.identity import VIRTUAL_GROUPS, chosen, identity, provenance, settings, variant
+from distsgd.runner.settings.schema import Config
 
 
 def gpu_of(config: Config) -> str | None:

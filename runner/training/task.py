@@ -11,12 +11,12 @@ from distsgd.runner.configuration.factories import make_model, make_sampler, mak
 from distsgd.runner.data.clients import Shards
 from distsgd.runner.data.dataset import Batches, Dataset
 from distsgd.runner.data.sampling import Sampler
-from distsgd.runner.losses import IGNORED
-from distsgd.runner.precision import dataset_on
-from distsgd.runner.problem import make_problem
-from distsgd.runner.quadratics import StackedSquares
+from distsgd.runner.problems.losses import IGNORED
+from distsgd.runner.problems.precision import dataset_on
+from distsgd.runner.problems.problem import make_problem
+from distsgd.runner.problems.quadratics import StackedSquares
 from distsgd.runner.runtimes.gradients import Replicas
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.stacked_model.model import StackedModel, stacked_model
 
 Stacked = StackedModel | StackedSquares | None

@@ -16,7 +16,7 @@ from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.run import write_summary
 from distsgd.runner.runs.tracking import tracked
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.asynchronous import AsynchronousTraining
 from distsgd.runner.training.by_time import Appointments
 from distsgd.runner.training.checkpointing import Checkpointer, remove_unneeded

@@ -12,8 +12,8 @@ from distsgd.core.vectors import as_it_is
 from distsgd.runner.data.dataset import Batch
 from distsgd.runner.data.sampling import Limited
 from distsgd.runner.data.scored import Scored
-from distsgd.runner.problem import Score
-from distsgd.runner.randomness import kept_generators
+from distsgd.runner.problems.problem import Score
+from distsgd.runner.problems.randomness import kept_generators
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runtimes.gradients import copied

@@ -4,15 +4,15 @@ import math
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from distsgd.runner.config import select
 from distsgd.runner.configuration.resolve import classes_of
-from distsgd.runner.identity import UNKNOWN
 from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.request.request import Request
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.metrics import duration
 from distsgd.runner.runs.run import Run
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.config import select
+from distsgd.runner.settings.identity import UNKNOWN
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.tuning.grid import Grid, nearest_on_grid
 from distsgd.runner.tuning.outcomes import COST_KEYS, DIVERGED, Criterion, Outcome, best_of, mean_of
 

@@ -18,7 +18,7 @@ from distsgd.algorithms.worker import Group, Payload, Vector
 from distsgd.core.conf.build import build
 from distsgd.core.handles import Ready
 from distsgd.core.member import Member
-from distsgd.runner.config import conf_dir
+from distsgd.runner.settings.config import conf_dir
 
 ROWS, COLUMNS, LAYERS = 2000, 2500, 5  # 100 MB
 SIZE = ROWS * COLUMNS

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from commandline import SMALL, content, the_run, type_in
 
-from distsgd.runner.config import conf_dir
+from distsgd.runner.settings.config import conf_dir
 
 pytestmark = pytest.mark.multiproc
 
@@ -20,7 +20,8 @@ def test_inside_another_checkout(tmp_path: Path) -> None:
     for package in packages:
         package.mkdir()
         (package / "__init__.py").write_text(IMPORTED)
-    (tmp_path / "runner/ledger.yaml").touch()
+    (tmp_path / "runner/data").mkdir()
+    (tmp_path / "runner/data/digits.csv.gz").touch()
     (tmp_path / "conf" / "model").mkdir(parents=True)
     (tmp_path / "conf" / "model" / "mine.yaml").write_text("_target_: my_network.build\n")
     (tmp_path / "my_network.py").write_text("from distsgd.models import mlp as build\n")

@@ -6,7 +6,7 @@ import sys
 import pytest
 from commandline import environment
 
-from distsgd.runner.config import conf_dir
+from distsgd.runner.settings.config import conf_dir
 
 
 @pytest.mark.slow

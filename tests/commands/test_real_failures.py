@@ -11,8 +11,8 @@ from refusals import refused
 from replaying import replay
 
 from distsgd.core.elastic.rendezvous import Rendezvous
-from distsgd.runner.identity import identity
 from distsgd.runner.runs import checkpoints
+from distsgd.runner.settings.identity import identity
 
 pytestmark = pytest.mark.multiproc
 

@@ -103,7 +103,7 @@ def test_experiments(arguments: list[str], shown: list[str], quick: Quick, swept
         (
             """
 import torch
-from distsgd.runner.optimizer import LocalOptimizer
+from distsgd.runner.problems.optimizer import LocalOptimizer
 from distsgd.runner.schedules import Span
 
 sgd = {"_target_": "torch.optim.SGD", "lr": 0.1, "weight_decay": 0.1}

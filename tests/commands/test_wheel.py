@@ -49,7 +49,11 @@ def test_it_holds_what_a_run_needs(wheel: Path) -> None:
     tree = {f"distsgd/conf/{path.relative_to(ROOT / 'conf')}" for path in (ROOT / "conf").rglob("*.yaml")}
     assert len(tree) > 40
     assert tree <= names
-    assert {"distsgd/runner/data/digits.csv.gz", "distsgd/runner/ledger.yaml", "distsgd/published/claims.csv"} <= names
+    assert {
+        "distsgd/runner/data/digits.csv.gz",
+        "distsgd/runner/settings/ledger.yaml",
+        "distsgd/published/claims.csv",
+    } <= names
     assert any(name.endswith("licenses/LICENSE") for name in names)
     assert any(name.endswith("licenses/runner/data/digits.LICENSE") for name in names)
     assert {name.partition("/")[0] for name in names if ".dist-info" not in name} == {"distsgd"}

@@ -15,12 +15,12 @@ from omegaconf import OmegaConf
 from torch import Tensor
 
 from distsgd.core.conf.build import locate
-from distsgd.runner.config import conf_dir, select
 from distsgd.runner.configuration.factories import make_model, make_sampler
 from distsgd.runner.data import load as load_dataset
-from distsgd.runner.identity import ledger
-from distsgd.runner.problem import make_problem
-from distsgd.runner.schema import Config
+from distsgd.runner.problems.problem import make_problem
+from distsgd.runner.settings.config import conf_dir, select
+from distsgd.runner.settings.identity import ledger
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.components import assemble
 from distsgd.runner.training.simulation import Simulation
 

@@ -11,7 +11,7 @@ from torch import Tensor
 
 from distsgd.core.conf.build import locate
 from distsgd.runner.configuration.factories import make_algorithm
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.components import assemble
 from distsgd.runner.training.simulation import Simulation
 

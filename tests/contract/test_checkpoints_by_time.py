@@ -14,9 +14,9 @@ from safetensors.torch import load_file
 from test_elastic import BATCH_NORM, elastically
 from test_own_connections import own_folder
 
-from distsgd.runner.identity import identity
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.settings.identity import identity
 from distsgd.runner.training import checkpointing
 from distsgd.runner.training.train import train
 

@@ -30,7 +30,7 @@ from methods import (
 from distsgd.algorithms.stepwise import LocalSteps, State
 from distsgd.algorithms.worker import Worker
 from distsgd.runner.configuration.factories import make_algorithm
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training.simulation import Simulation
 

@@ -29,7 +29,7 @@ from methods import (
 )
 from test_methods import GAP, TOP1, check_conduct, top1
 
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training.train import train
 

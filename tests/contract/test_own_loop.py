@@ -16,8 +16,8 @@ from distsgd import DistributedOptimizer
 from distsgd.core.conf.build import build, locate
 from distsgd.core.conf.yaml_files import read_yaml
 from distsgd.core.survival import steps_ahead
-from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.factories import make_model
+from distsgd.runner.settings.config import conf_dir
 from distsgd.runner.training.components import assemble
 
 pytestmark = pytest.mark.multiproc

@@ -8,7 +8,7 @@ import torch
 from harness import SMALL, configure, run_processes
 
 from distsgd.core.clock import TrainingClock
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.components import assemble
 
 

@@ -13,7 +13,7 @@ from distsgd.core.conf.options import options_of
 from distsgd.errors import ConfigError
 from distsgd.own_loop.elastic.checks import check_fit
 from distsgd.own_loop.method import make_method
-from distsgd.runner.identity import ledger
+from distsgd.runner.settings.identity import ledger
 
 CONTINUE = "failures.collective=continue"
 VIRTUAL = ("launcher=simulated", "problem=none", "cost=resnet50_v100_fp32", "nodes=2")

@@ -15,8 +15,8 @@ from harness import SMALL, configure, run_processes
 
 from distsgd.core.suspension import BEAT_S, LEAST_S, Suspensions, covered_s
 from distsgd.runner.machine.halting import SIGNALS
-from distsgd.runner.problem import Problem
-from distsgd.runner.schema import Config
+from distsgd.runner.problems.problem import Problem
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.train import train
 
 STOP_S = 3

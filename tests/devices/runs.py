@@ -7,7 +7,7 @@ import torch
 from harness import SMALL, configure
 from stand_in.native import set_counter
 
-from distsgd.runner.config import conf_dir
+from distsgd.runner.settings.config import conf_dir
 
 CPU, GPU = torch.device("cpu"), torch.device("cuda", 0)
 BACKENDS = {"gloo": "gloo", "nccl": "cpu:gloo,cuda:nccl"}  # as a run names them to torch

@@ -10,7 +10,7 @@ from harness import collect
 from runs import BACKENDS, COMPRESSIONS, CPU, GPU, METHODS, short
 from test_own_loop_on_devices import train
 
-from distsgd.runner.config import conf_dir
+from distsgd.runner.settings.config import conf_dir
 from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training.components import assemble
 from distsgd.runner.training.simulation import Simulation

@@ -8,9 +8,9 @@ from distsgd.core.conf.build import locate
 from distsgd.runner.configuration.factories import make_algorithm, make_model, make_sampler
 from distsgd.runner.configuration.graphs import make_graph
 from distsgd.runner.data import load
-from distsgd.runner.optimizer import OURS
-from distsgd.runner.problem import make_problem
-from distsgd.runner.schema import Config
+from distsgd.runner.problems.optimizer import OURS
+from distsgd.runner.problems.problem import make_problem
+from distsgd.runner.settings.schema import Config
 
 
 class Reference:

@@ -16,7 +16,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from torch import Tensor
 
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.components import assemble
 from distsgd.runner.training.simulation import Simulation
 

@@ -18,8 +18,8 @@ from torch import Tensor
 from torch.distributed.algorithms.model_averaging.averagers import PeriodicModelAverager
 from torch.distributed.algorithms.model_averaging.hierarchical_model_averager import HierarchicalModelAverager
 
-from distsgd.runner.optimizer import OURS
-from distsgd.runner.schema import Config
+from distsgd.runner.problems.optimizer import OURS
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.components import assemble
 from distsgd.runner.training.simulation import Simulation
 

@@ -19,8 +19,8 @@ from distsgd.algorithms.compression.quantization import BFloat16, Quantized, Sig
 from distsgd.algorithms.compression.sparsification import RandomK, TopK
 from distsgd.algorithms.worker import Group
 from distsgd.core.stand_in import STAND_IN
-from distsgd.runner.config import conf_dir
 from distsgd.runner.errors import RunFailedError
+from distsgd.runner.settings.config import conf_dir
 from distsgd.runner.training.simulation import Simulation
 
 pytestmark = pytest.mark.usefixtures("one_thread")

@@ -7,7 +7,7 @@ import torch
 from harness import DOUBLE, SMALL, collect, configure, run_processes, simulated
 from torch import Tensor
 
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.components import assemble
 from distsgd.runner.training.simulation import Simulation
 

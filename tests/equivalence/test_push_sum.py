@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from distsgd.algorithms.topologies import one_peer_exponential, star
 from distsgd.algorithms.topology import Mixing, Topology
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.components import assemble
 
 pytestmark = pytest.mark.multiproc

@@ -28,10 +28,10 @@ from harness import (
 from omegaconf import OmegaConf
 
 from distsgd.core.conf.build import locate
-from distsgd.runner.config import conf_dir
 from distsgd.runner.data.fashion_mnist import DEBIAN
 from distsgd.runner.runtimes.stacked.rows import matrices
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.config import conf_dir
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.stacks.training import Training
 from distsgd.runner.training.simulation import Simulation

@@ -17,8 +17,8 @@ import pytest
 import torch
 from harness import SMALL, configure, run_processes
 
-from distsgd.runner.problem import Problem
-from distsgd.runner.schema import Config
+from distsgd.runner.problems.problem import Problem
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training.train import train
 

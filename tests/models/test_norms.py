@@ -8,7 +8,7 @@ from torch import nn
 
 from distsgd import models
 from distsgd.models.norms import EvoNorm
-from distsgd.runner.identity import content
+from distsgd.runner.settings.identity import content
 
 
 @pytest.mark.parametrize("norm", ["group", "evo"])

@@ -9,7 +9,7 @@ from omegaconf import OmegaConf
 from refusals import refused
 
 from distsgd import models
-from distsgd.runner.config import conf_dir
+from distsgd.runner.settings.config import conf_dir
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 

@@ -6,11 +6,11 @@ import pytest
 from fake_runs import write_run
 from harness import configure
 
-from distsgd.runner import corrections
-from distsgd.runner.corrections import Correction, uses
-from distsgd.runner.identity import identity
 from distsgd.runner.report import frames, tables
 from distsgd.runner.runs.finding import find_runs
+from distsgd.runner.settings import corrections
+from distsgd.runner.settings.corrections import Correction, uses
+from distsgd.runner.settings.identity import identity
 
 DECAY = Correction(
     "dpsgd_weight_decay",

@@ -18,11 +18,12 @@ from tokenizers import Tokenizer, models, pre_tokenizers
 from torch.nn.functional import cross_entropy, interpolate
 
 import distsgd
-from distsgd.runner import data, hub, hugging_face, preprocessing
+from distsgd.runner import data
 from distsgd.runner.configuration import fine_tuning
 from distsgd.runner.configuration.factories import make_model
-from distsgd.runner.identity import identity
+from distsgd.runner.problems import hub, hugging_face, preprocessing
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.settings.identity import identity
 
 SHORT = f"{VIRTUAL} device=cpu nodes=2 steps=4 batch_size=4 algorithm=diloco algorithm.period=2"
 WORDS = "the quick brown fox jumps over a lazy dog".split()  # noqa: SIM905

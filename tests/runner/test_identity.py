@@ -9,9 +9,11 @@ import pytest
 from harness import configure
 
 from distsgd.core.conf.yaml_files import read_yaml
-from distsgd.runner import identity as identities
-from distsgd.runner.config import conf_dir, freeze
-from distsgd.runner.identity import (
+from distsgd.runner.runs.configured import as_summarised
+from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.settings import identity as identities
+from distsgd.runner.settings.config import conf_dir, freeze
+from distsgd.runner.settings.identity import (
     DEFAULTS_SINCE,
     TIME_TO_COMPRESS,
     VIRTUAL_GROUPS,
@@ -23,9 +25,7 @@ from distsgd.runner.identity import (
     settings,
     variant,
 )
-from distsgd.runner.runs.configured import as_summarised
-from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 SGP = ("algorithm=sgp", "nodes=2")
 NO_MATTER = {

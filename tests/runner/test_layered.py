@@ -15,8 +15,8 @@ from distsgd import models
 from distsgd.core.layers import Layer
 from distsgd.runner.commands.announcements import announcements
 from distsgd.runner.layered import ProductsInFloat32
-from distsgd.runner.optimizer import LocalOptimizer
-from distsgd.runner.problem import Problem
+from distsgd.runner.problems.optimizer import LocalOptimizer
+from distsgd.runner.problems.problem import Problem
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.request import Request
 from distsgd.runner.schedules import Span

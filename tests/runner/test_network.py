@@ -9,8 +9,8 @@ from torch import nn
 from distsgd.models.layers import Dropout, dropout_layers
 from distsgd.runner.configuration.factories import make_model
 from distsgd.runner.data import load
-from distsgd.runner.network import make_network
-from distsgd.runner.problem import Problem
+from distsgd.runner.problems.network import make_network
+from distsgd.runner.problems.problem import Problem
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from refusals import refused
 
 from distsgd.core import torch_shortcuts
-from distsgd.runner import optimizer
-from distsgd.runner.optimizer import LocalOptimizer, clipped
+from distsgd.runner.problems import optimizer
+from distsgd.runner.problems.optimizer import LocalOptimizer, clipped
 from distsgd.runner.schedules import Span
 
 SPAN = Span(epochs=2, iterations_per_epoch=10, reference_factor=0.5)

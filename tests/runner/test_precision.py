@@ -11,17 +11,17 @@ from PIL import Image
 from refusals import refused
 from torch import nn
 
-from distsgd.runner import precision
 from distsgd.runner.commands.announcements import announcements
 from distsgd.runner.configuration import speedups
 from distsgd.runner.data.files import notes
 from distsgd.runner.data.imagenet import imagenet
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.identity import content, identity, settings
 from distsgd.runner.launchers.process import describe_error
-from distsgd.runner.network import make_network, profile
-from distsgd.runner.problem import Problem
-from distsgd.runner.schema import Config
+from distsgd.runner.problems import precision
+from distsgd.runner.problems.network import make_network, profile
+from distsgd.runner.problems.problem import Problem
+from distsgd.runner.settings.identity import content, identity, settings
+from distsgd.runner.settings.schema import Config
 
 CPU, GPU = torch.device("cpu"), torch.device("cuda")
 ON_GPU = ("device=cuda", "nodes=1", "launcher=local")

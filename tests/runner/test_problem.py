@@ -12,7 +12,7 @@ from torch.nn.functional import cross_entropy
 
 from distsgd import models
 from distsgd.models.layers import Dropout
-from distsgd.runner.problem import Problem
+from distsgd.runner.problems.problem import Problem
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from refusals import refused
 
-from distsgd.runner.quadratics import LeastSquares, Quadratics
+from distsgd.runner.problems.quadratics import LeastSquares, Quadratics
 from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training.evaluation import NOT_SCORED, mean_in_order, partial_scores
 from distsgd.runner.training.virtual_evaluation import SHORT, _distances_of_short

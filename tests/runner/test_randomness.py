@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from distsgd.algorithms.compression.sparsification import random_places
 from distsgd.core.seeds import stream_seed
-from distsgd.runner.randomness import generator, shuffled, uniform
+from distsgd.runner.problems.randomness import generator, shuffled, uniform
 
 int64 = st.integers(-(2**63), 2**63 - 1)
 
@@ -34,7 +34,7 @@ def test_every_part_of_the_name_counts():
 
 
 def test_seed_needs_no_torch():
-    code = "import sys, runner.randomness as r; r.stream_seed(0, 'x'); assert 'torch' not in sys.modules"
+    code = "import sys, runner.problems.randomness as r; r.stream_seed(0, 'x'); assert 'torch' not in sys.modules"
     subprocess.run([sys.executable, "-c", code], check=True)
 
 

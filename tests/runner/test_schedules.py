@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 from refusals import refused
 from torch.optim import lr_scheduler
 
-from distsgd.runner.config import known_lr, scaled_lr
 from distsgd.runner.schedules import Constant, Cosine, Span, Steps, scheduler
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.config import known_lr, scaled_lr
+from distsgd.runner.settings.schema import Config
 
 
 def span(epochs: int = 90, per_epoch: int = 10, reference_factor: float = 0.125) -> Span:

@@ -14,8 +14,8 @@ from torch.nn import functional as F  # noqa: N812
 from distsgd.models.layers import Dropout
 from distsgd.models.resnet import resnet20
 from distsgd.models.small import cifar_cnn, lenet, mlp, strided_cnn
-from distsgd.runner.losses import IGNORED, WithExtraLoss
-from distsgd.runner.problem import Problem
+from distsgd.runner.problems.losses import IGNORED, WithExtraLoss
+from distsgd.runner.problems.problem import Problem
 from distsgd.runner.stacked_model import model as stacking
 from distsgd.runner.stacked_model.model import stacked_model
 

@@ -12,9 +12,9 @@ from torch.utils.checkpoint import checkpoint
 
 import distsgd
 from distsgd.models.layers import Dropout
-from distsgd.runner.network import make_network
-from distsgd.runner.problem import Problem
-from distsgd.runner.randomness import seeded_torch
+from distsgd.runner.problems.network import make_network
+from distsgd.runner.problems.problem import Problem
+from distsgd.runner.problems.randomness import seeded_torch
 
 BATCH = torch.randn(4, 1, 8, 8, generator=torch.Generator().manual_seed(0)), torch.arange(4)
 

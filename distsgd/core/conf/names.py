@@ -70,7 +70,7 @@ def _theirs(name: str) -> ModuleSpec | None:
 
 def _outside(name: str) -> ModuleSpec | None:
     *outer, _ = name.split(".")
-    places = [Path(entry) for entry in sys.path if not Path(entry, "runner/ledger.yaml").exists()]
+    places = [Path(entry) for entry in sys.path if not Path(entry, "runner/data/digits.csv.gz").exists()]
     try:
         return PathFinder.find_spec(name, [str(place.joinpath(*outer)) for place in places])
     except KeyError:  # a folder without __init__.py, whose parent has not been imported

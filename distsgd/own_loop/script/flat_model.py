@@ -74,7 +74,7 @@ def best_offset(sizes: Sequence[int], itemsize: int) -> int:
 
 
 class FlatModel:
-    """Takes the place of `runner.problem.Problem`.
+    """Takes the place of `runner.problems.problem.Problem`.
 
     `named` holds the parameters that the method trains. `private` names the parameters and buffers that each process
     keeps to itself.

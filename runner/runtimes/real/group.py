@@ -11,7 +11,7 @@ from torch.distributed.rendezvous import rendezvous
 
 from distsgd.core.real import interfaces
 from distsgd.core.real.interfaces import interface
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 
 @contextlib.contextmanager

@@ -15,9 +15,9 @@ from distsgd.algorithms.compression.scattered import Scattered
 from distsgd.algorithms.worker import Vector
 from distsgd.core.torch_shortcuts import bare_step, without_compiler
 from distsgd.runner.layered import AdamW
-from distsgd.runner.optimizer import LocalOptimizer, clipping_factor
-from distsgd.runner.pieces import pieces_of
-from distsgd.runner.problem import Problem
+from distsgd.runner.problems.optimizer import LocalOptimizer, clipping_factor
+from distsgd.runner.problems.pieces import pieces_of
+from distsgd.runner.problems.problem import Problem
 
 IN_THE_MODEL = cast("Vector", object())
 """Stands for the gradient in the parameters' `grad`. A method with `steps_in_place` only passes it to `descend`."""

@@ -16,7 +16,7 @@ from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.core.clock import TrainingClock
 from distsgd.runner.cluster.cost import Cost
-from distsgd.runner.problem import Problem
+from distsgd.runner.problems.problem import Problem
 
 SLACK_S = 1e-3  # a sleeping process may wake up this much too late
 

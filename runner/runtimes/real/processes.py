@@ -21,8 +21,8 @@ from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.member import BatchQueue, Saved
 from distsgd.core.real.mesh import Mesh, new_group
 from distsgd.core.real.worker import OWN_BUFFERS, GradientRequest, RealWorker
-from distsgd.runner.optimizer import LocalOptimizer
-from distsgd.runner.problem import Problem
+from distsgd.runner.problems.optimizer import LocalOptimizer
+from distsgd.runner.problems.problem import Problem
 from distsgd.runner.runtimes.elastic.ddp import SurvivingDDP
 from distsgd.runner.runtimes.real.in_place import IN_THE_MODEL, InPlaceSteps, step_in_pieces
 from distsgd.runner.runtimes.real.modelled import Modelled

@@ -9,7 +9,7 @@ import torch
 from torch import Tensor
 
 from distsgd.runner.data.dataset import side_by_side
-from distsgd.runner.optimizer import LocalOptimizer
+from distsgd.runner.problems.optimizer import LocalOptimizer
 from distsgd.runner.runtimes.stacked.learner import Learner
 
 Key = tuple[int, tuple[int, int, int]]  # of dropout masks: the seed, and the worker, its process and the draw

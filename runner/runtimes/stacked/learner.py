@@ -9,10 +9,10 @@ from torch import Tensor
 
 from distsgd.core.member import Client
 from distsgd.runner.data.dataset import Batches
-from distsgd.runner.optimizer import LocalOptimizer
+from distsgd.runner.problems.optimizer import LocalOptimizer
 from distsgd.runner.runtimes.gradients import Replicas
 from distsgd.runner.schedules import Factors, Span
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 ENTRY_BY_ENTRY = ("torch.optim.SGD", "torch.optim.Adam", "torch.optim.AdamW", "torch.optim.Adagrad")
 """These optimizers may take several rows for one long vector."""

@@ -9,7 +9,7 @@ import torch
 from torch import Tensor
 
 from distsgd.core.torch_shortcuts import version
-from distsgd.runner.optimizer import LocalOptimizer, clipping_factor
+from distsgd.runner.problems.optimizer import LocalOptimizer, clipping_factor
 from distsgd.runner.runtimes.stacked.chunks import Chunk, Model, chunks_of
 from distsgd.runner.runtimes.stacked.learner import Learner
 from distsgd.runner.runtimes.stacked.rows import NotStackableError

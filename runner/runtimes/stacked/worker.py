@@ -24,7 +24,7 @@ from distsgd.runner.runtimes.stacked.mixing import Gossip
 from distsgd.runner.runtimes.stacked.rows import NotStackableError, matrices, on_matrices, vectors
 from distsgd.runner.runtimes.stacked.script import Script, layout_of
 from distsgd.runner.runtimes.stacked.steps import Deferred, Steps
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 S = TypeVar("S")
 MOST_MESSAGE_BYTES = 2**27

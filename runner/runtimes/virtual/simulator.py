@@ -23,7 +23,7 @@ from distsgd.core.torch_shortcuts import is_untouched
 from distsgd.core.vectors import as_it_is, snapshot
 from distsgd.runner.cluster.codecs import speeds_of
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.optimizer import LocalOptimizer
+from distsgd.runner.problems.optimizer import LocalOptimizer
 from distsgd.runner.runtimes.gradients import UNKNOWN_LAYERS, Work
 from distsgd.runner.runtimes.virtual.codec_clock import CodecClock, Pipeline
 from distsgd.runner.runtimes.virtual.engine import Task, VirtualClock

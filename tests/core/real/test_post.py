@@ -15,7 +15,7 @@ import torch.distributed as dist
 from harness import DOUBLE, SMALL, configure, run_processes
 
 from distsgd.core.real import interfaces
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.components import assemble
 
 pytestmark = pytest.mark.multiproc

@@ -28,7 +28,6 @@ from distsgd.runner.claims.assumptions import COSTS, COSTS_NOTE, GPU_ALONE, SYST
 from distsgd.runner.claims.checks import CHECKS
 from distsgd.runner.claims.evidence import SEEDS, Evidence, Values, by_seed
 from distsgd.runner.claims.register import Judged, judge, published
-from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.errors import MissingRunsError
 from distsgd.runner.experiments import app
@@ -36,6 +35,7 @@ from distsgd.runner.request import catalogue
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.request import Request
 from distsgd.runner.runs.run import Run
+from distsgd.runner.settings.config import conf_dir
 
 ROOT = Path(__file__).parents[3]
 SHOWCASE = ROOT / "results/showcase"

@@ -9,7 +9,7 @@ from harness import configure
 
 from distsgd.core.conf.build import build
 from distsgd.core.stand_in import StandIn
-from distsgd.runner.config import conf_dir
+from distsgd.runner.settings.config import conf_dir
 from distsgd.runner.training.simulation import Simulation
 
 TABLE = Path(__file__).parents[3] / "results/published/gpu_throughput.csv"

@@ -9,8 +9,8 @@ from harness import SMALL, configure
 from refusals import refused
 
 from distsgd.runner.cluster import make
-from distsgd.runner.config import conf_dir
-from distsgd.runner.identity import identity
+from distsgd.runner.settings.config import conf_dir
+from distsgd.runner.settings.identity import identity
 
 TIMING = ("launcher=simulated", "problem=none", "cost=resnet50_v100")
 CLUSTERS = sorted({path.stem for path in (conf_dir() / "cluster").glob("*.yaml")} - {"none"})

@@ -7,13 +7,13 @@ import pytest
 from harness import configure
 
 from distsgd.runner.commands import announcements
-from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.advice import warnings
-from distsgd.runner.identity import ledger, method_name
 from distsgd.runner.main import _main
 from distsgd.runner.request.request import Request
 from distsgd.runner.runs.archives import COME_ALONG
 from distsgd.runner.runs.finding import finished
+from distsgd.runner.settings.config import conf_dir
+from distsgd.runner.settings.identity import ledger, method_name
 
 EXAMPLE = "experiment=text/example_virtual"
 SAME_AS = {

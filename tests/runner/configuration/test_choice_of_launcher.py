@@ -6,10 +6,10 @@ import pytest
 from harness import configure
 from refusals import refused
 
-from distsgd.runner.identity import identity
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.request import Request
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import identity
+from distsgd.runner.settings.schema import Config
 
 
 def on_slurm(*overrides: str) -> Config:

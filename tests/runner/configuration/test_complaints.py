@@ -5,10 +5,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from refusals import refused
 
-from distsgd.runner.config import AT_LEAST, CHOICES, select
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.request import FLAGS_WITH_VALUE, Request
+from distsgd.runner.settings.config import AT_LEAST, CHOICES, select
 
 overrides = st.sampled_from(["nodes=4", "seed=0,1", "+a=b", "algorithm=sgp", "x=--cfg"])
 flags = st.sampled_from([["-m"], ["--multirun"], ["--help"], ["--config-dir=d"]]) | st.tuples(

@@ -8,13 +8,13 @@ from hydra import initialize_config_dir
 from hydra.core.global_hydra import GlobalHydra
 from hydra.types import RunMode
 
-from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.request import catalogue, sweeps
 from distsgd.runner.request.compose import _compose_as_hydra, _hydra_set_up, compose, compose_all
 from distsgd.runner.request.fitting import uses_graph
 from distsgd.runner.request.request import Request
+from distsgd.runner.settings.config import conf_dir
 
 SWEEPS = [  # overrides, separated by two spaces
     "algorithm=sgp,easgd  seed=0,1  optimizer.lr=0.1",

@@ -14,8 +14,8 @@ from distsgd.core.conf.graphs import make_schedule
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.graphs import make_graph
 from distsgd.runner.data.files import notes
-from distsgd.runner.identity import content
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import content
+from distsgd.runner.settings.schema import Config
 
 RING = {"_target_": "algorithms.topologies.ring"}
 COMPLETE = {"_target_": "algorithms.topologies.complete"}

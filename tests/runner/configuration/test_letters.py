@@ -9,11 +9,11 @@ from refusals import refused
 
 from distsgd.core.conf.declarations import declared
 from distsgd.core.conf.yaml_files import read_yaml
-from distsgd.runner.config import conf_dir, select
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.parsing import parse_settings
-from distsgd.runner.schema import Node
+from distsgd.runner.settings.config import conf_dir, select
+from distsgd.runner.settings.schema import Node
 
 
 def methods(typed: str) -> list[Node]:

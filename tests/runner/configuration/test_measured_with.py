@@ -5,12 +5,12 @@ from harness import configure, planned_runs
 from refusals import refused
 
 from distsgd.runner.configuration import measured_with, run_variables
-from distsgd.runner.identity import identity, provenance
 from distsgd.runner.launchers.planned_runs import beginning, open_folder
 from distsgd.runner.request.typed import settings
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.siblings import Siblings
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import identity, provenance
+from distsgd.runner.settings.schema import Config
 
 SLURM = ("launcher=slurm", "dry_run=true", "nodes=2")
 NO_IB = "launcher.variables.NCCL_IB_DISABLE=1"

@@ -17,11 +17,11 @@ from distsgd.core.conf.graphs import make_schedule
 from distsgd.runner.configuration import provenance
 from distsgd.runner.data.files import notes
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.identity import UNKNOWN, chosen, content, identity
 from distsgd.runner.launchers.planned_runs import open_folder
 from distsgd.runner.report.provenance import with_provenance
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.siblings import Siblings
+from distsgd.runner.settings.identity import UNKNOWN, chosen, content, identity
 
 SMALL = ("launcher=simulated", "nodes=4", "gpus_per_node=1", "epochs=1")
 CHAIN, STAR = "0 1\n1 2\n2 3\n", "0 1\n0 2\n0 3\n"

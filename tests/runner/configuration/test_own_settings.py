@@ -12,12 +12,12 @@ from distsgd.algorithms.allreduce import AllReduce
 from distsgd.core.conf.options import read_option
 from distsgd.runner.configuration.slurm_settings import parameters
 from distsgd.runner.data.files import notes
-from distsgd.runner.identity import identity
 from distsgd.runner.launchers.planned_runs import beginning, open_folder
 from distsgd.runner.launchers.slurm_environment import fresh
 from distsgd.runner.request.typed import settings
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.siblings import Siblings
+from distsgd.runner.settings.identity import identity
 
 PRESET = "# @package _global_\n"
 SLURM = ("launcher=slurm", "dry_run=true", "nodes=2")

@@ -10,13 +10,13 @@ import torch
 from harness import configure
 from refusals import refused
 
-from distsgd.runner.config import scaled_lr
 from distsgd.runner.configuration.factories import make_algorithm, make_model, make_sampler, make_span
 from distsgd.runner.configuration.launcher_rules import local_ranks
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.data import load
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.request import Request
+from distsgd.runner.settings.config import scaled_lr
 
 
 def typed(value: object) -> str:

@@ -10,10 +10,10 @@ from refusals import refused
 from distsgd import InMemory
 from distsgd.core.conf import secrets
 from distsgd.runner import data
-from distsgd.runner.config import freeze
-from distsgd.runner.identity import identity
-from distsgd.runner.identity import settings as changed_settings
 from distsgd.runner.request.typed import settings
+from distsgd.runner.settings.config import freeze
+from distsgd.runner.settings.identity import identity
+from distsgd.runner.settings.identity import settings as changed_settings
 
 VALUE = "made-up-0123456789abcdef"
 MACHINES = ("launcher=local", "nodes=2", "launcher.rendezvous=127.0.0.1:29500")

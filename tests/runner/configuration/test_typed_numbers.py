@@ -8,11 +8,11 @@ from harness import configure
 from refusals import refused
 
 from distsgd.runner.commands.plan import quantity
-from distsgd.runner.config import select
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.main import _main
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.request import Request
+from distsgd.runner.settings.config import select
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from distsgd.runner.data.chat_files import holds_chats
 from distsgd.runner.data.chat_forms import chat_of
 from distsgd.runner.data.chat_templates import Renderer
 from distsgd.runner.data.files import notes
-from distsgd.runner.identity import identity
+from distsgd.runner.settings.identity import identity
 
 PAIRS = [(f'Say "{n}",\n\nplease; é', f"It's {n}.\nDone") for n in range(10)]
 FORMS = {

@@ -23,8 +23,8 @@ from distsgd.runner.data.cropping import random_box
 from distsgd.runner.data.handover import Handover
 from distsgd.runner.data.sampling import GlobalBatches
 from distsgd.runner.errors import DataError
-from distsgd.runner.randomness import seeded_torch
-from distsgd.runner.schema import Config
+from distsgd.runner.problems.randomness import seeded_torch
+from distsgd.runner.settings.schema import Config
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 

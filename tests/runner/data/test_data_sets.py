@@ -16,7 +16,7 @@ from distsgd.runner.data.digits import digits
 from distsgd.runner.data.sampling import GlobalBatches, Sampler
 from distsgd.runner.data.synthetic import synthetic
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.randomness import uniform
+from distsgd.runner.problems.randomness import uniform
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 

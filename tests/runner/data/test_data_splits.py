@@ -22,8 +22,8 @@ from distsgd.runner.data.files import notes
 from distsgd.runner.data.sampling import OwnShards
 from distsgd.runner.data.splits import WorkerShards, checked_shards, dirichlet
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.identity import identity
 from distsgd.runner.report.provenance import with_provenance
+from distsgd.runner.settings.identity import identity
 from distsgd.runner.tuning.search import searches_of
 
 LABELS = np.arange(2000) % 10

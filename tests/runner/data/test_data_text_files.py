@@ -24,7 +24,7 @@ from distsgd.runner.data.files import notes
 from distsgd.runner.data.reading import Reading
 from distsgd.runner.data.text import shakespeare, text
 from distsgd.runner.errors import DataError
-from distsgd.runner.identity import identity
+from distsgd.runner.settings.identity import identity
 
 TEXTS = ["One, two; three.", 'She said "no".', "Two\nlines"]
 RECORDS = [{"id": number, "text": each} for number, each in enumerate(TEXTS)]

@@ -17,13 +17,13 @@ from distsgd.core.elastic.rendezvous import Rendezvous, View
 from distsgd.runner.configuration import loaders
 from distsgd.runner.configuration.slurm_settings import RESTARTING, parameters
 from distsgd.runner.experiments import app
-from distsgd.runner.identity import identity
 from distsgd.runner.launchers import diagnosis, jobs, queue
 from distsgd.runner.launchers import slurm as launcher
 from distsgd.runner.launchers.slurm_environment import AGAIN, UNNEEDED
 from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.request.request import Request
 from distsgd.runner.runs.folder import RunFolder, run_folder
+from distsgd.runner.settings.identity import identity
 
 ONE_JOB = ("launcher=slurm", "algorithm=local_sgd", "failures.collective=continue", "nodes=3", "gpus_per_node=1")
 ONE_JOB = (*ONE_JOB, "device=cpu", "model.hidden=[8]")

@@ -19,7 +19,7 @@ from distsgd.runner.machine import locks
 from distsgd.runner.runs.files import read_json, write_json
 from distsgd.runner.runs.finding import find_runs
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 SQUEUE = """\
 1_[2-5%2]|PENDING|JobArrayTaskLimit||2:00

@@ -12,7 +12,7 @@ import pytest
 from distsgd.core.real import interfaces
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.launchers import rendezvous, slurm_task
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 
 @pytest.fixture

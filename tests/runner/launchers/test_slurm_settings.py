@@ -21,7 +21,7 @@ from distsgd.runner.launchers.slurm_task import place, port
 from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.request import Request
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 HOSTILE = 'it\'s a "b" $(touch c); `touch d` #e &f | g* ~ é ${HOME}'
 

@@ -29,7 +29,7 @@ def test_the_copy_is_what_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
         path.write_text("VALUE = 2\n")
     ask = (
         "import own_module, own_package, own_package.later\n"
-        "from distsgd.runner.config import conf_dir\n"
+        "from distsgd.runner.settings.config import conf_dir\n"
         "from distsgd import algorithms, models\n"
         "print(own_module.VALUE, own_package.VALUE, own_package.later.VALUE)\n"
         "print(conf_dir())\n"

@@ -13,7 +13,7 @@ from distsgd.runner.launchers import local, supervisor
 from distsgd.runner.launchers.supervisor import HALTED, MOST_DEATHS, MOST_ERRORS, supervise
 from distsgd.runner.runs.files import write_json
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 STORE = "DISTSGD_WORKER_STORE"
 LOST = "RuntimeError: Connection closed by peer [127.0.0.1]:4242"

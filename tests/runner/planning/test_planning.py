@@ -15,17 +15,17 @@ from matplotlib.figure import Figure
 from typer.testing import CliRunner
 
 from distsgd.runner.commands.plan import quantity
-from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.experiments import app
-from distsgd.runner.identity import ledger
 from distsgd.runner.planning.clock import Asked, has_interval
 from distsgd.runner.planning.measuring import shapes_of_a_gpt
 from distsgd.runner.planning.methods import TIMES_ALONE, on_cluster
 from distsgd.runner.planning.plan import Budget, advice, figure, smallest_interval, table, ways
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.request import Request
+from distsgd.runner.settings.config import conf_dir
+from distsgd.runner.settings.identity import ledger
 from distsgd.runner.training.simulation import Simulation
 
 CLUSTER = (

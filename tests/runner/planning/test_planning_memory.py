@@ -15,13 +15,13 @@ from torch import nn
 from typer.testing import CliRunner
 
 from distsgd.runner.commands.plan import gpu_bytes_of
-from distsgd.runner.config import conf_dir
 from distsgd.runner.experiments import app
-from distsgd.runner.identity import ledger
 from distsgd.runner.planning import memory
 from distsgd.runner.planning.methods import on_cluster
 from distsgd.runner.planning.plan import advice, ways
 from distsgd.runner.planning.surviving import Hazard
+from distsgd.runner.settings.config import conf_dir
+from distsgd.runner.settings.identity import ledger
 
 GB = 1e9
 CLUSTER = (

@@ -9,13 +9,13 @@ from hypothesis import strategies as st
 from refusals import refused
 
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import identity
 from distsgd.runner.main import _main
 from distsgd.runner.plan.one_machine import alone, baselines
 from distsgd.runner.report import baseline, frames, tables
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.request import Request
 from distsgd.runner.runs.finding import find_runs
+from distsgd.runner.settings.identity import identity
 
 
 def text_run(results, identity, losses, **keys):

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import torch
 
-from distsgd.runner.identity import ledger
+from distsgd.runner.settings.identity import ledger
 
 sys.path.insert(0, str(Path(__file__).parents[3] / "scripts"))
 import method_table

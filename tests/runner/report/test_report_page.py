@@ -17,16 +17,16 @@ import pytest
 from fake_runs import write_run
 from typer.testing import CliRunner
 
-from distsgd.runner import identity
 from distsgd.runner.claims.published import beside_measured
 from distsgd.runner.commands import report
-from distsgd.runner.config import freeze, known_lr
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.experiments import app
 from distsgd.runner.report.published import rows
 from distsgd.runner.request import catalogue
-from distsgd.runner.schema import Config
+from distsgd.runner.settings import identity
+from distsgd.runner.settings.config import freeze, known_lr
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.studies.deviations import paper_setting
 from distsgd.runner.studies.figure_files import save_figure
 from distsgd.runner.studies.presentation import figures_of, table_of

@@ -12,7 +12,6 @@ import torch
 from harness import configure
 
 from distsgd.runner.errors import UnwritableError
-from distsgd.runner.identity import identity
 from distsgd.runner.launchers.planned_runs import LaunchedRun, open_folder
 from distsgd.runner.request.request import Request
 from distsgd.runner.runs import archives, configured
@@ -20,6 +19,7 @@ from distsgd.runner.runs.files import write_output
 from distsgd.runner.runs.finding import find_runs
 from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.runs.run import damage, read_evaluations
+from distsgd.runner.settings.identity import identity
 from distsgd.runner.stacks.engines import simulate
 
 DAMAGES = {

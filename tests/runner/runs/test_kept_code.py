@@ -13,14 +13,14 @@ from update_built_in import digests_now
 
 from distsgd.runner.configuration import code_fingerprint, data_fingerprint, provenance
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.identity import UNKNOWN, identity
 from distsgd.runner.launchers.planned_runs import open_folder
 from distsgd.runner.request.typed import settings
 from distsgd.runner.runs import archives
 from distsgd.runner.runs.files import write_json
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.run import Run
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import UNKNOWN, identity
+from distsgd.runner.settings.schema import Config
 
 METHOD = """
 from dataclasses import dataclass
@@ -82,7 +82,8 @@ def test_the_built_in_modules_have_their_recorded_digests():
 
 
 @pytest.mark.parametrize(
-    "module", ["algorithms.local_sgd", "algorithms.stepwise", "models.small", "runner.schedules", "runner.optimizer"]
+    "module",
+    ["algorithms.local_sgd", "algorithms.stepwise", "models.small", "runner.schedules", "runner.problems.optimizer"],
 )
 def test_an_edited_built_in_module_makes_a_new_run_and_is_kept(module, edit, tmp_path):
     before = configure("algorithm=local_sgd", results_dir=tmp_path)

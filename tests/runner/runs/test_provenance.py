@@ -15,12 +15,12 @@ from PIL import Image
 from distsgd.runner.configuration import code_fingerprint, data_fingerprint, provenance
 from distsgd.runner.data.dataset import InMemory
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.identity import GROUPS, UNKNOWN, identity
 from distsgd.runner.launchers.planned_runs import finished_before, open_folder
 from distsgd.runner.runs.files import write_json
 from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.runs.siblings import Siblings
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import GROUPS, UNKNOWN, identity
+from distsgd.runner.settings.schema import Config
 
 ROOT = Path(__file__).parents[3]
 METHOD = """

@@ -13,9 +13,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from refusals import refused
 
-from distsgd.runner.identity import identity
 from distsgd.runner.runs.files import RowWriter, read_json, read_rows, write_json
 from distsgd.runner.runs.folder import RunFolder, check_writable, run_folder
+from distsgd.runner.settings.identity import identity
 
 values = st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False, allow_infinity=False) | st.text()
 patient = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])

@@ -3,11 +3,11 @@
 from harness import planned_runs
 from omegaconf import OmegaConf
 
-from distsgd.runner.config import freeze
 from distsgd.runner.launchers.planned_runs import beginning, open_folder
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.siblings import Siblings
+from distsgd.runner.settings.config import freeze
 
 
 def planned(folder, *words):

@@ -7,12 +7,12 @@ import torch
 from harness import configure, pretend_a100s
 
 from distsgd.runner.commands import status
-from distsgd.runner.config import freeze
 from distsgd.runner.launchers.launch import outcome
 from distsgd.runner.report import frames, tables
 from distsgd.runner.runs import run as runs
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.throughput import SPEEDS, peak_flops, rates_of
+from distsgd.runner.settings.config import freeze
 from distsgd.runner.training import summary as summaries
 
 A100 = "NVIDIA A100-SXM4-40GB"

@@ -16,12 +16,12 @@ from commandline import BIN, SMALL, content, finish, rows, runs, start, the_run,
 from harness import configure
 from refusals import refused
 
-from distsgd.runner.config import CHOICES, freeze
-from distsgd.runner.identity import identity
 from distsgd.runner.runs import checkpoints, tracking
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.tracker_process import Curves
 from distsgd.runner.runs.trackers import TRACKERS
+from distsgd.runner.settings.config import CHOICES, freeze
+from distsgd.runner.settings.identity import identity
 from distsgd.runner.stacks.engines import simulate
 
 REAL = (*SMALL, "launcher=local", "nodes=2", "algorithm=sgp")

@@ -7,7 +7,7 @@ from typing import Any
 
 from virtual import CPU
 
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.simulation import Simulation
 
 SENT_S, V, B = 0.1, 1e8, 1e9

@@ -9,8 +9,8 @@ import torch
 from harness import SMALL, configure, run_processes, simulated, trajectories
 from virtual import play, timing
 
-from distsgd.runner.problem import make_problem
-from distsgd.runner.schema import Config
+from distsgd.runner.problems.problem import make_problem
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.simulation import Simulation
 
 STEPS = 3

@@ -19,7 +19,7 @@ from distsgd.core.gossip import Mix
 from distsgd.core.handles import Ready
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training.simulation import Simulation
 

@@ -14,10 +14,10 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from distsgd.core.clock import GpuClock, TimeBreakdown
 from distsgd.core.survival import steps_in_place
-from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runtimes.real.in_place import InPlaceSteps
+from distsgd.runner.settings.config import conf_dir
 from distsgd.runner.training import components
 from distsgd.runner.training.train import train
 

@@ -14,7 +14,7 @@ from virtual import play, timing
 from distsgd import models
 from distsgd.core.stand_in import STAND_IN
 from distsgd.models.layers import Dropout
-from distsgd.runner.problem import Problem
+from distsgd.runner.problems.problem import Problem
 from distsgd.runner.runtimes.gradients import Batched, NoGradients, Pool, Replicas
 from distsgd.runner.stacked_model import model as stacked
 from distsgd.runner.stacked_model.model import StackedModel, stacked_model

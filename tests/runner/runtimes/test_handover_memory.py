@@ -13,7 +13,7 @@ from memory.live_bytes import can_count, counting
 from rank_pool import run_processes
 from small_pieces import small_pieces
 
-from distsgd.runner import pieces
+from distsgd.runner.problems import pieces
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.training.elastic import Incarnation, train_elastically
 

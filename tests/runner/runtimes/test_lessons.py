@@ -10,9 +10,9 @@ import pytest
 import torch
 from harness import SMALL, configure
 
-from distsgd.runner.config import conf_dir
 from distsgd.runner.data.dataset import InMemory
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.config import conf_dir
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training.simulation import Simulation
 

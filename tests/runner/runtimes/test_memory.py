@@ -12,7 +12,7 @@ from moving import Moving
 from refusals import refused
 from torch.utils._pytree import tree_leaves
 
-from distsgd.runner.problem import Problem
+from distsgd.runner.problems.problem import Problem
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runtimes.real.in_place import InPlaceSteps
 from distsgd.runner.training import components, recording

@@ -3,7 +3,7 @@
 from harness import SMALL, configure
 from refusals import refused
 
-from distsgd.runner.identity import identity
+from distsgd.runner.settings.identity import identity
 
 
 def real(typed):

@@ -16,8 +16,8 @@ from distsgd.algorithms.stepwise import State, Stepwise
 from distsgd.algorithms.worker import Worker
 from distsgd.runner.data import prepare
 from distsgd.runner.data.dataset import InMemory
-from distsgd.runner.network import make_network
-from distsgd.runner.optimizer import LocalOptimizer
+from distsgd.runner.problems.network import make_network
+from distsgd.runner.problems.optimizer import LocalOptimizer
 from distsgd.runner.schedules import Span
 from distsgd.runner.training.components import assemble
 

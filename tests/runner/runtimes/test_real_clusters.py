@@ -22,7 +22,7 @@ from distsgd.core.real.messages import Post
 from distsgd.core.real.store import default_store
 from distsgd.runner.launchers.process import describe_error
 from distsgd.runner.runtimes.real import consistent_cut, group
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 CPU = torch.device("cpu")
 

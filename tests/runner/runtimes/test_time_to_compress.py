@@ -19,10 +19,10 @@ from distsgd.core.conf.options import options_of, read_option
 from distsgd.runner.cluster.codecs import GPU_PASSES, Speeds, name_of, speeds_of
 from distsgd.runner.cluster.cost import Cost
 from distsgd.runner.commands.plan import cost_overrides
-from distsgd.runner.identity import identity
 from distsgd.runner.racing.candidates import Candidate
 from distsgd.runner.racing.task import make_task
 from distsgd.runner.runtimes.virtual.codec_clock import pieces_of
+from distsgd.runner.settings.identity import identity
 from distsgd.runner.training import repetition
 
 STEPS, BYTES = 4, 4e8

@@ -12,10 +12,10 @@ import torch
 from harness import configure
 
 from distsgd.algorithms.worker import Vector
-from distsgd.runner.config import select
 from distsgd.runner.runtimes.gradients import Work
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.config import select
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.simulation import Simulation
 
 CPU = torch.device("cpu")

@@ -12,16 +12,17 @@ from refusals import refused
 from rich.console import Console
 from typer.testing import CliRunner
 
-from distsgd.runner import identity, main
+from distsgd.runner import main
 from distsgd.runner.claims.checks import CHECKS, REAL_RUNS
 from distsgd.runner.claims.published import beside_measured
 from distsgd.runner.claims.register import judge
-from distsgd.runner.config import freeze, known_lr
 from distsgd.runner.configuration.resolve import Resolver
 from distsgd.runner.experiments import app
 from distsgd.runner.launchers.launch import run_all
 from distsgd.runner.request import catalogue
 from distsgd.runner.runs.archives import kept_beside
+from distsgd.runner.settings import identity
+from distsgd.runner.settings.config import freeze, known_lr
 from distsgd.runner.studies import missing
 from distsgd.runner.studies.deviations import IMAGENET, deviations_of
 from distsgd.runner.studies.setups import ClusterRuns

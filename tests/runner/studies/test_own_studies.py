@@ -6,8 +6,8 @@ from refusals import refused
 
 from distsgd.runner.configuration.tuning import is_open
 from distsgd.runner.data.files import notes
-from distsgd.runner.identity import chosen
 from distsgd.runner.request import catalogue
+from distsgd.runner.settings.identity import chosen
 
 METHOD = """
 from dataclasses import dataclass

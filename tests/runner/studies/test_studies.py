@@ -10,13 +10,13 @@ from refusals import refused
 from distsgd.runner.configuration.resolve import Resolver, resolve
 from distsgd.runner.configuration.tuning import make_provisional
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import identity
 from distsgd.runner.report.frames import SETTINGS
 from distsgd.runner.request import catalogue
 from distsgd.runner.request.compose import compose_all
 from distsgd.runner.request.request import Request
 from distsgd.runner.runs.finding import finished
 from distsgd.runner.runs.metrics import METRICS
+from distsgd.runner.settings.identity import identity
 from distsgd.runner.studies.deviations import deviations_of, paper_setting
 from distsgd.runner.studies.presentation import check
 from distsgd.runner.studies.study_runs import cells_of

@@ -19,7 +19,7 @@ from distsgd.runner.data import load
 from distsgd.runner.data.sampling import QueuedBatches
 from distsgd.runner.runtimes.gradients import Work
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training.components import assemble
 from distsgd.runner.training.simulation import Simulation

@@ -14,11 +14,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import identity
 from distsgd.runner.launchers.progress import View
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import identity
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training.train import train
 

@@ -13,7 +13,7 @@ import pytest
 import torch
 from harness import configure, run_processes
 
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.components import assemble
 
 pytestmark = [

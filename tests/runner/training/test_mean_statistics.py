@@ -7,8 +7,8 @@ import torch
 from harness import configure
 from torch import nn
 
-from distsgd.runner.identity import identity
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.settings.identity import identity
 from distsgd.runner.stacks.engines import simulate
 
 SKEWED = ("launcher=simulated", "nodes=4", "gpus_per_node=1", "sampling=dirichlet", "sampling.alpha=0.05", "steps=12")

@@ -12,7 +12,7 @@ from distsgd import algorithms
 from distsgd.algorithms.compression.power_sgd import PowerSGD
 from distsgd.algorithms.decoupled_momentum import DeMo
 from distsgd.algorithms.worker import Layer
-from distsgd.runner.identity import BY_SHAPE
+from distsgd.runner.settings.identity import BY_SHAPE
 from distsgd.runner.training.simulation import Simulation
 
 CPU = torch.device("cpu")

@@ -14,7 +14,7 @@ import torch
 
 from distsgd.core.clock import TimeBreakdown
 from distsgd.runner.runs.divergence import has_diverged
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.recording import Journal, Recorder
 
 SETTINGS = Config({"record_every": 1, "batch_size": 16, "nodes": 2, "gpus_per_node": 1, "warmup_iterations": 10})

@@ -10,9 +10,9 @@ import pytest
 import torch
 from harness import SMALL, configure, run_processes
 
-from distsgd.runner.config import freeze
-from distsgd.runner.identity import identity
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.config import freeze
+from distsgd.runner.settings.identity import identity
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.recording import COUNTERS
 from distsgd.runner.training.train import train
 

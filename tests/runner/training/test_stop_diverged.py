@@ -10,8 +10,8 @@ import pytest
 import torch
 from harness import SMALL, configure, run_processes
 
-from distsgd.runner.identity import identity
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.identity import identity
+from distsgd.runner.settings.schema import Config
 from distsgd.runner.stacks.engines import simulate
 from distsgd.runner.training.train import train
 

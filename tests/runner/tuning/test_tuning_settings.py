@@ -5,9 +5,9 @@ from harness import configure, planned_runs
 from refusals import refused
 
 from distsgd.runner.commands.tuning import tune
-from distsgd.runner.identity import identity, settings
 from distsgd.runner.request.request import Request
 from distsgd.runner.runs.stopping import Progress
+from distsgd.runner.settings.identity import identity, settings
 from distsgd.runner.studies.of_sweep import study_of
 from distsgd.runner.tuning.search import searches_of
 

@@ -16,8 +16,8 @@ import torch
 from torch import Tensor, nn
 from torch.utils.dlpack import from_dlpack
 
-from distsgd.runner import frozen, hub
-from distsgd.runner.losses import IGNORED, WithExtraLoss
+from distsgd.runner.problems import frozen, hub
+from distsgd.runner.problems.losses import IGNORED, WithExtraLoss
 
 
 def is_model(model: nn.Module) -> bool:

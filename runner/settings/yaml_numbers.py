@@ -12,7 +12,7 @@ from omegaconf import DictConfig, OmegaConf
 
 from distsgd.core.conf import names
 from distsgd.core.conf.yaml_files import DECIMAL, WHOLE
-from distsgd.runner import quantities
+from distsgd.runner.settings import quantities
 
 TYPED = re.compile(r"\+{0,2}([\w.]+)=([0-9]+(?:_[0-9]+)+)")
 NAMES = ("root", "trace", "trace_sha256", "of")

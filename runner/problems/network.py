@@ -21,12 +21,12 @@ from distsgd.core.conf.build import build, locate
 from distsgd.core.torch_shortcuts import runs_again
 from distsgd.models import PRETRAINED
 from distsgd.models.layers import Dropout, set_dropout_generator
-from distsgd.runner import autograd_graph, hugging_face
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.frozen import has_short_weights, keep_short
-from distsgd.runner.losses import IGNORED, WithExtraLoss, cross_entropy_in_float32
-from distsgd.runner.randomness import kept_generators, seed_generators
-from distsgd.runner.users_errors import one_line, refusing
+from distsgd.runner.problems import autograd_graph, hugging_face
+from distsgd.runner.problems.frozen import has_short_weights, keep_short
+from distsgd.runner.problems.losses import IGNORED, WithExtraLoss, cross_entropy_in_float32
+from distsgd.runner.problems.randomness import kept_generators, seed_generators
+from distsgd.runner.problems.users_errors import one_line, refusing
 
 Setting = tuple[str, str]  # the key and the value that chose the model, for errors
 Batch = tuple[Tensor, Tensor]

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.hashes import Whole, of_all, sampled
+from distsgd.runner.problems.hashes import Whole, of_all, sampled
 
 TOKENIZER, PROCESSOR = "tokenizer.json", "preprocessor_config.json"
 PREPROCESSING = (

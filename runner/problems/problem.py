@@ -16,9 +16,9 @@ from distsgd.algorithms.compression.scattered import Scattered, overlapping
 from distsgd.core.layers import Layer
 from distsgd.core.torch_shortcuts import runs_again
 from distsgd.models.layers import dropout_layers
-from distsgd.runner import autograd_graph, frozen
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.losses import (
+from distsgd.runner.problems import autograd_graph, frozen
+from distsgd.runner.problems.losses import (
     WithExtraLoss,
     counted,
     cross_entropy,
@@ -26,9 +26,9 @@ from distsgd.runner.losses import (
     divisor,
     in_top5,
 )
-from distsgd.runner.precision import compiles, set_arithmetic, speedups_on
-from distsgd.runner.randomness import generator, seeded_torch
-from distsgd.runner.schema import Config
+from distsgd.runner.problems.precision import compiles, set_arithmetic, speedups_on
+from distsgd.runner.problems.randomness import generator, seeded_torch
+from distsgd.runner.settings.schema import Config
 
 
 @dataclass

@@ -14,10 +14,10 @@ from typing import Any, Self
 import torch
 from torch import Tensor, nn
 
-from distsgd.runner.config import STEPS_PER_EPOCH
-from distsgd.runner.problem import Problem, Score
-from distsgd.runner.randomness import generator
-from distsgd.runner.schema import Config
+from distsgd.runner.problems.problem import Problem, Score
+from distsgd.runner.problems.randomness import generator
+from distsgd.runner.settings.config import STEPS_PER_EPOCH
+from distsgd.runner.settings.schema import Config
 
 Batch = tuple[Tensor, Tensor]
 

@@ -18,7 +18,7 @@ from distsgd.core.optimizer_state import forgetting, rates_of, using_rates
 from distsgd.core.torch_shortcuts import bare_step, fused_sgd_step, without_compiler
 from distsgd.errors import require
 from distsgd.runner.layered import AdamW, Muon
-from distsgd.runner.pieces import pieces_of
+from distsgd.runner.problems.pieces import pieces_of
 from distsgd.runner.schedules import Factors, Span, scheduler
 
 OURS = {"reference_lr", "clip_norm"}  # keys of the `optimizer` group that torch's classes do not take

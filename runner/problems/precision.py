@@ -8,7 +8,7 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.errors import ConfigError, RunFailedError
-from distsgd.runner.schema import Config
+from distsgd.runner.settings.schema import Config
 
 if TYPE_CHECKING:
     import torch

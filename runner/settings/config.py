@@ -12,8 +12,8 @@ from distsgd.core.conf import names
 from distsgd.core.conf.build import renamed, targets
 from distsgd.core.conf.options import conf_dir as conf_dir
 from distsgd.errors import ConfigError, as_typed, require
-from distsgd.runner import corrections
-from distsgd.runner.schema import Composed, Config, Settings
+from distsgd.runner.settings import corrections
+from distsgd.runner.settings.schema import Composed, Config, Settings
 
 RATES = ("optimizer.reference_lr", "optimizer.lr")  # the keys whose value may be TUNE
 TUNE = "tune"

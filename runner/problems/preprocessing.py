@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 import torch
 from torch import Tensor, nn
 
-from distsgd.runner import hub, hugging_face
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.schema import Config
+from distsgd.runner.problems import hub, hugging_face
+from distsgd.runner.settings.schema import Config
 
 BILINEAR = 2  # Pillow's number for it
 Statistics = tuple[Sequence[float], Sequence[float]]  # the mean and std of each channel, for pixels from 0 to 1

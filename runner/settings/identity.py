@@ -18,9 +18,9 @@ from distsgd.core.conf.declarations import declared
 from distsgd.core.conf.yaml_files import read_yaml
 from distsgd.core.graphs import naming
 from distsgd.errors import as_typed
-from distsgd.runner.config import RATES, TUNE, follows_rule
-from distsgd.runner.corrections import OF_READING
-from distsgd.runner.schema import Settings
+from distsgd.runner.settings.config import RATES, TUNE, follows_rule
+from distsgd.runner.settings.corrections import OF_READING
+from distsgd.runner.settings.schema import Settings
 
 GROUPS = ("algorithm", "topology", "dataset", "sampling", "model", "problem", "optimizer", "schedule", "compression")
 NAMED = ("algorithm", "topology", "dataset", "model", "optimizer", "schedule", "sampling")

@@ -21,7 +21,7 @@ CHECKPOINT_EVERY_S = 600.0
 
 @dataclass
 class EvaluationSchema:
-    every: Any = 1  # a number; see runner/config.py
+    every: Any = 1  # a number; see runner/settings/config.py
     every_steps: Count = None
     batch_size: int = 500
     batch_norm: str = "auto"

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from distsgd.core.conf.build import targets
-from distsgd.runner.schema import Settings
+from distsgd.runner.settings.schema import Settings
 
 
 @dataclass(frozen=True)
