@@ -41,7 +41,7 @@ class ADPSGD:
     topology: ClassVar[Literal["bipartite"]] = "bipartite"
     synchronous: ClassVar[bool] = False
 
-    async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
+    async def run(self, worker: Worker) -> AsyncGenerator[Vector]:
         s = worker.restore(State(worker.initial()))
         active = worker.rank % 2 == 0
         if not active:

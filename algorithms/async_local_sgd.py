@@ -68,7 +68,7 @@ class AsyncLocalSGD:
         if not 0 <= self.early <= 1 / workers:
             raise ConfigError("algorithm.early", self.early, f"must be from 0 to 1 / workers, here {1 / workers:g}")
 
-    async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
+    async def run(self, worker: Worker) -> AsyncGenerator[Vector]:
         x = worker.initial()
         s = worker.restore(State(x, x))
         while await worker.has_work():
@@ -91,7 +91,7 @@ class AsyncLocalSGD:
         for server, part in worker.shards(s.start - s.x).items():
             worker.send(server, "push", (part, float(s.versions.get(server, 0))))
 
-    async def serve(self, worker: Worker) -> AsyncGenerator[Vector, None]:
+    async def serve(self, worker: Worker) -> AsyncGenerator[Vector]:
         s, n, mu = worker.restore(Centre(worker.initial())), worker.size, self.outer_momentum
         async for sender, (delta, version) in worker.messages("push", like=(s.x, 0.0)):
             worker.merged(s.version - int(version))

@@ -56,7 +56,7 @@ class Downpour:
             if getattr(self, name) < 1:
                 raise ConfigError(f"algorithm.{name}", getattr(self, name), "must be 1 step or more")
 
-    async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
+    async def run(self, worker: Worker) -> AsyncGenerator[Vector]:
         s = worker.restore(State(worker.initial()))
         while await worker.has_work():
             g = worker.prepared(s.x, await worker.gradient(s.x))
@@ -85,7 +85,7 @@ class Downpour:
     async def fetch(self, worker: Worker, s: State) -> None:
         s.x = await fetched(worker, s.x, s.versions)
 
-    async def serve(self, worker: Worker) -> AsyncGenerator[Vector, None]:
+    async def serve(self, worker: Worker) -> AsyncGenerator[Vector]:
         s = worker.restore(Centre(worker.initial()))
         worker.beside(self.answer(worker, s))
         async for sender, (a, version, fetches) in worker.messages("push", like=(s.x, 0.0, 0.0)):

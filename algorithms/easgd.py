@@ -66,7 +66,7 @@ class EASGD:
     def weak_on_text(self) -> tuple[str, str] | None:
         return ("plain steps", "easgd") if self.delta > 0 else None
 
-    async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
+    async def run(self, worker: Worker) -> AsyncGenerator[Vector]:
         s = worker.restore(State(worker.initial()))
         while await worker.has_work():
             e = await self.pull(worker, s.x) if s.k % self.tau == 0 else None
@@ -92,7 +92,7 @@ class EASGD:
             parts[server] = part if answer is None else answer[0]
         return (self.beta / worker.size) * (x - worker.joined(parts))
 
-    async def serve(self, worker: Worker) -> AsyncGenerator[Vector, None]:
+    async def serve(self, worker: Worker) -> AsyncGenerator[Vector]:
         s = worker.restore(Centre(worker.initial()))
         async for sender, (x,) in worker.messages("elastic", like=(s.x,)):
             worker.send(sender, "centre", (s.x,))

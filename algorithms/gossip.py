@@ -68,7 +68,7 @@ class GossipPull(Gossip):
         if self.rounds < 1:
             raise ConfigError("algorithm.rounds", self.rounds, "must be 1 or more")
 
-    async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
+    async def run(self, worker: Worker) -> AsyncGenerator[Vector]:
         s = worker.restore(PullState(worker.initial(), worker.initial()))
         worker.beside(self.publish(worker, s))
         while await worker.has_work():
@@ -113,7 +113,7 @@ class PushState:
 class GossipPush(Gossip):
     """The module's docstring gives the update rule."""
 
-    async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
+    async def run(self, worker: Worker) -> AsyncGenerator[Vector]:
         s = worker.restore(PushState(worker.initial()))
         worker.beside(self.collect(worker, s))
         while await worker.has_work():

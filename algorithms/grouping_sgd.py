@@ -59,7 +59,7 @@ class GroupingSGD:
             return group_of(worker, self.S).ranks
         return next(group for group in self.groups if worker.rank in group)
 
-    async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
+    async def run(self, worker: Worker) -> AsyncGenerator[Vector]:
         s = worker.restore(State(worker.initial()))
         first, *members = self.mine(worker)
         if s.members is None:
@@ -100,5 +100,5 @@ class GroupingSGD:
             worker.send(member, "model", (s.x,))
         return True
 
-    def serve(self, worker: Worker) -> AsyncGenerator[Vector, None]:
+    def serve(self, worker: Worker) -> AsyncGenerator[Vector]:
         return SERVED.serve(worker)

@@ -116,7 +116,7 @@ class AsyncLSGD(Leaders):
     synchronous: ClassVar[bool] = False
     paper_symbols: ClassVar[Symbols] = {"tau_G": "global_tau", "lambda": "local_pull", "lambda_G": "global_pull"}
 
-    async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
+    async def run(self, worker: Worker) -> AsyncGenerator[Vector]:
         s = worker.restore(AsyncState(worker.initial()))
         worker.beside(self.answer(worker, s))
         while await worker.has_work():

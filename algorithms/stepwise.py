@@ -72,7 +72,7 @@ class Stepwise(ABC):
         """Continue from x. All workers get the same x, and no messages are pending."""
         s.x = x
 
-    async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
+    async def run(self, worker: Worker) -> AsyncGenerator[Vector]:
         s: Any = worker.restore(None if worker.resumes else self.begin(worker, worker.initial()))
         while await worker.has_work():
             await self.step(worker, s)

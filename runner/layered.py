@@ -12,7 +12,6 @@ from torch import Tensor, nn
 
 from distsgd.core.layers import Layer
 from distsgd.core.torch_shortcuts import bare_step, quick_step, scale_all
-from distsgd.errors import ConfigError
 
 _adamw_step = bare_step(torch.optim.AdamW)
 
@@ -111,8 +110,6 @@ class Muon(torch.optim.Optimizer):
         ns_steps: int = 5,
         betas: tuple[float, float] = (0.9, 0.95),
     ) -> None:
-        if not hasattr(torch.optim, "Muon"):
-            raise ConfigError("optimizer", "muon", f"torch {torch.__version__} has no Muon", "install 2.9 or later")
         [whole] = params
         self.by_layer = ByLayer(whole, layers)
         super().__init__([whole], {"lr": lr, "weight_decay": weight_decay})

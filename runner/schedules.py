@@ -5,13 +5,12 @@ The factor depends only on the step, so a resumed run needs no history, and a st
 """
 
 import bisect
-import inspect
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from distsgd.core.conf.build import build
+from distsgd.core.conf.build import build, parameters_of
 from distsgd.errors import require
 
 
@@ -116,6 +115,6 @@ def scheduler(node: dict[str, Any], optimizer: Any, span: Span) -> Any:
     if not str(node.get("_target_")).startswith("torch."):
         return Factors(optimizer, build(node, "schedule", span))
     built = build(node, "schedule", optimizer)
-    needs_more = any(p.default is p.empty for p in inspect.signature(built.step).parameters.values())
+    needs_more = any(p.default is p.empty for p in parameters_of(built.step).values())
     require(not needs_more, "schedule._target_", node["_target_"], "must depend on the step alone", "choose another")
     return built

@@ -1,12 +1,12 @@
 #!/bin/sh
 # Make .venv and install distsgd with its development tools into it, at the versions of constraints.txt.
 # `install.sh demo` leaves out the development tools. uv does the work if it is on the PATH, and otherwise pip.
-# PYTHON names the interpreter to use; without it, that of .venv, or else the newest of Python 3.11 to 3.13 on the PATH.
+# PYTHON names the interpreter to use; without it, that of .venv, or else Python 3.15 on the PATH.
 set -eu
 cd "$(dirname "$0")/.."
 
 fits() {
-    "$1" -c 'import sys; sys.exit(not (3, 11) <= sys.version_info[:2] <= (3, 13))' 2>/dev/null
+    "$1" -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null
 }
 
 # uv does not read pip's settings, so it would bypass a mirror that only pip knows.
@@ -24,7 +24,7 @@ install() {
 
 python="" kept=""
 [ ! -e .venv/.runs ] || kept=.venv/bin/python
-for candidate in ${PYTHON:-$kept python3.13 python3.12 python3.11 python3}; do
+for candidate in ${PYTHON:-$kept python3.15 python3}; do
     if fits "$candidate"; then
         python=$candidate
         break
@@ -32,8 +32,8 @@ for candidate in ${PYTHON:-$kept python3.13 python3.12 python3.11 python3}; do
 done
 if [ -z "$python" ]; then
     found=$("${PYTHON:-python3}" --version 2>&1 || true)
-    echo "distsgd needs Python 3.11, 3.12 or 3.13; found: ${found:-no python3}." >&2
-    echo "Install one (e.g. apt-get install python3.11 python3.11-venv) and run: make PYTHON=python3.11 ${1:-install}" >&2
+    echo "distsgd needs Python 3.15 or later; found: ${found:-no python3}." >&2
+    echo "Install one (e.g. uv python install 3.15) and run: make PYTHON=python3.15 ${1:-install}" >&2
     exit 1
 fi
 

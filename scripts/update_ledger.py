@@ -3,8 +3,8 @@
     python scripts/update_ledger.py          # writes
     python scripts/update_ledger.py --check  # exit status 1 if a key is missing
 
-Existing entries never change: see runner/settings/identity.py. A new key of an existing option is also added to `<group>/*`, for
-users' options that inherit it.
+Existing entries never change: see runner/settings/identity.py.
+A new key of an existing option is also added to `<group>/*`, for users' options that inherit it.
 
 A new method needs no entry, and gets one only if you name it: `update_ledger.py algorithm/mine`. Do that before its
 first release. Its default settings then disappear from its label, and its runs get new identities once.

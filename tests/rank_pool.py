@@ -80,7 +80,7 @@ class Pool:
     def _reply(self, rank: int) -> str:
         try:
             reply = self.pipes[rank].recv()
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             self.processes[rank].join()
             reply = f"exit status {self.processes[rank].exitcode}"
         assert reply in ("clean", "dirty"), f"rank {rank} failed: {reply}\n{self._stacks()}"

@@ -34,4 +34,4 @@ jobs:
         run: >
           docker run --rm --init --privileged --shm-size 2g --env CI --env WHICH
           --volume "$PWD:/source:ro" --volume "$(command -v micromamba):/usr/local/bin/micromamba:ro"
-          python:3.11-bookworm sh -c 'cp -R /source /distsgd && /distsgd/.ci/run $WHICH'
+          python:3.15-bookworm sh -c 'cp -R /source /distsgd && /distsgd/.ci/run $WHICH'

@@ -221,6 +221,6 @@ def _settings(pairs: Sequence[str]) -> dict[str, Any]:
         require(key not in SET_BY_JOIN, "--set", pair, "is decided by distsgd join and its flags", "leave it out")
         try:
             settings[key] = float(text) if "e" in text and text[:1].isdigit() else yaml.safe_load(text)  # as in 1e-3
-        except (yaml.YAMLError, ValueError):
+        except yaml.YAMLError, ValueError:
             raise ConfigError("--set", pair, "its value must be a number, a word or a YAML mapping") from None
     return settings

@@ -72,7 +72,7 @@ def check(*features: str, **objects: object) -> None:
 def _missing(owner: str, names: str, objects: dict[str, object]) -> list[str]:
     try:
         found = objects[owner] if "." not in owner else pkgutil.resolve_name(owner.removesuffix("()"))
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return [owner]
     found = found() if owner.endswith("()") else found  # type: ignore[operator]
     return [f"{owner}.{name}" for name in names.split() if not hasattr(found, name)]

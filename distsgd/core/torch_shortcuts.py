@@ -13,7 +13,7 @@ import torch
 from torch import Tensor, nn
 from torch.optim import Optimizer
 
-NEWEST_TESTED = 2, 15
+NEWEST_TESTED = 2, 16
 IS_TESTED = tuple(map(int, torch.__version__.split(".")[:2])) <= NEWEST_TESTED
 """On a newer torch, the tricks that could corrupt memory are off: lazy copies, and freeing DDP's idle buckets."""
 HAS_LAZY_COPIES = (
@@ -104,7 +104,7 @@ def fused_sgd_step(optimizer: Optimizer, x: Tensor, g: Tensor) -> bool:
     momenta = [] if state is None else [torch.empty_like(x) if is_first else state["momentum_buffer"]]
     try:
         torch._fused_sgd_([x], [g], momenta, **{name: group[name] for name in SGD_SETTINGS}, is_first_step=is_first)
-    except (AttributeError, TypeError):
+    except AttributeError, TypeError:
         return False
     if state is not None:
         state["momentum_buffer"] = momenta[0]

@@ -115,7 +115,7 @@ class Stepper:
         self.shares = Shares(layout.worker, layout.sharers)
         self.is_closed, self.on_close = False, contextlib.ExitStack()
         self.before_loading: int | None = None  # the model's checksum, if weights were loaded since the last step
-        self._requests: Generator[Backward, None, None] | None = None
+        self._requests: Generator[Backward] | None = None
         self._boundary: Boundary | None = Boundary()
         self._vectors: list[tuple[Tensor, int]] = []
         self._descents = self._sent = self._sent_early = 0
@@ -288,7 +288,7 @@ class Stepper:
                 self.flat.adopt(self.request.x)
             self.reduction.expect(self.request.mean_over)
 
-    def _run(self) -> Generator[Backward, None, None]:
+    def _run(self) -> Generator[Backward]:
         """Run the method, and yield whenever it needs a gradient."""
         run = self.method.algorithm.run(self.worker)
         while True:

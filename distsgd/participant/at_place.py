@@ -105,7 +105,7 @@ class AtPlace:
         if self.joined and plan.own_data is not None:
             self.joined.note_data(plan.own_data, None)
 
-    def steps(self, total: int, shared: Sequence[Stateful]) -> Generator[int, None, None]:
+    def steps(self, total: int, shared: Sequence[Stateful]) -> Generator[int]:
         loop = self.loop
         self._total = total
         checks.check_shared(shared, [self.saved.optimizer, *self.stepper.inner.optimizers])

@@ -34,7 +34,7 @@ class Company(Protocol):
     def adopt(self, plan: Plan) -> None:
         """Note that an adapter drives this training."""
 
-    def steps(self, total: int, shared: Sequence[Stateful]) -> Generator[int, None, None]:
+    def steps(self, total: int, shared: Sequence[Stateful]) -> Generator[int]:
         """Begin each step, and yield its number."""
 
     def check_step(self, has_scaler: bool) -> None:

@@ -34,7 +34,7 @@ class InGroup:
     def adopt(self, plan: Plan) -> None:
         warn_if_too_short(self.stepper, plan.total or 0)
 
-    def steps(self, total: int, shared: Sequence[Stateful]) -> Generator[int, None, None]:
+    def steps(self, total: int, shared: Sequence[Stateful]) -> Generator[int]:
         while True:
             self.average.check_training("steps()")
             if self.stepper.worker.step >= total:

@@ -62,7 +62,7 @@ class Participant:
         self._steps = Steps(stepper, is_audited=not stepper.worker.mesh.is_elastic)
         self._pacing = Pacing(self._steps, loop) if (loop := stepper.worker.loop) else NoPacing()
         self._plan = Plan(total=None)
-        self._turns: Generator[int, None, None] | None = None  # from the first `begin_step`
+        self._turns: Generator[int] | None = None  # from the first `begin_step`
         self._begun: int | None = None  # the last step
         self._after_jump: list[Any] | None = None  # the states, while the framework catches up
         self._loss: Tensor | None = None
@@ -154,7 +154,7 @@ class Participant:
 
     # -- the loop ------------------------------------------------------------------------------------------------------
 
-    def steps(self, total: int, shared: Sequence[Stateful]) -> Generator[int, None, None]:
+    def steps(self, total: int, shared: Sequence[Stateful]) -> Generator[int]:
         """Yield the steps of a loop that can jump by itself. Any other uses `begin` and `begin_step`."""
         require(isinstance(total, int), "total", total, "must be a whole number of steps")
         self._pacing.begin(self._saved.optimizer, total, shared)
@@ -223,7 +223,7 @@ class Participant:
         if self._company.side:
             self._company.side.name_what_is_lost()
 
-    def _all_steps(self) -> Generator[int, None, None]:
+    def _all_steps(self) -> Generator[int]:
         for total in filter(None, [self._plan.total, sys.maxsize]):
             yield from self.steps(total, self._plan.shared)
 
@@ -460,7 +460,7 @@ class Participant:
         if not has_moved_on:  # or the script may already have seeded its next training
             self.draw_alike(True)
 
-    def _leave_loop(self, turns: Generator[int, None, None], as_it_is: bool) -> None:
+    def _leave_loop(self, turns: Generator[int], as_it_is: bool) -> None:
         if not as_it_is:
             self.hide_average()
         is_edited = self._average.edited_at == self._worker.step

@@ -235,7 +235,7 @@ def _settings(run: Run) -> dict[str, Any] | None:
     """Return a run's settings, such as {"algorithm": "sgp", "algorithm.overlap": 1}, or None if unreadable."""
     try:
         return _parsed(path := RunFolder(run.folder).config_file, path.read_bytes())
-    except (OSError, ValueError, LookupError, TypeError, AttributeError):
+    except OSError, ValueError, LookupError, TypeError, AttributeError:
         return None
 
 
@@ -255,5 +255,5 @@ def _content(run: Run) -> str:
     """Return the settings that determine a run's identity, except the seed, as JSON."""
     try:
         return json.dumps(content(configured.whole(RunFolder(run.folder).config_file)) | {"seed": None}, sort_keys=True)
-    except (ValueError, LookupError, TypeError, AttributeError):  # the file is incomplete
+    except ValueError, LookupError, TypeError, AttributeError:  # the file is incomplete
         return run.identity

@@ -102,7 +102,7 @@ def _of_papers_task(real: ClusterRuns) -> tuple[Evidence, list[str]]:
 def _line(row: Row, what: str, published: str, measure: Callable[[], Result] | None = None) -> list[str]:
     try:
         result = measure() if measure else (NONE, NONE)
-    except (MissingRunsError, ValueError):
+    except MissingRunsError, ValueError:
         result = "not run", NONE
     return [what, published + SHOWN[row["mark"]], *result, row["source"]]
 

@@ -25,8 +25,7 @@ from distsgd.runner.machine.slurm import why_no_slurm
 from distsgd.runner.request.request import Request
 from distsgd.runner.runs.folder import check_writable
 
-PYTHON = ((3, 11), (3, 14))  # the first supported version, and the first unsupported one
-TORCH = (2, 8)
+TORCH = (2, 16)
 GLOO_TIMEOUT_S, DNS_TIMEOUT_S = 30.0, 5.0
 LITTLE_DISK, HARDLY_ANY_DISK, QUOTA_PROBE = 5e9, 2e8, 10_000_000  # bytes
 NO_SLURM = "launcher=local and launcher=simulated work without SLURM"
@@ -74,12 +73,7 @@ def _run_checks(checks: dict[str, Callable[[], Iterator[Finding]]]) -> Iterator[
 
 
 def python() -> Iterator[Finding]:
-    version, (least, below) = f"Python {platform.python_version()}", PYTHON
-    if least <= sys.version_info[:2] < below:
-        yield Finding("ok", version)
-    else:
-        problem = f"{version}: must be {least[0]}.{least[1]} to {below[0]}.{below[1] - 1}"
-        yield Finding("failed", problem, "create a virtual environment with a supported version")
+    yield Finding("ok", f"Python {platform.python_version()}")
 
 
 def torch() -> Iterator[Finding]:

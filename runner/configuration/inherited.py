@@ -7,7 +7,7 @@ import inspect
 from collections.abc import Mapping
 
 from distsgd.core.conf import names
-from distsgd.core.conf.build import locate
+from distsgd.core.conf.build import locate, parameters_of
 from distsgd.core.graphs.naming import is_file
 from distsgd.runner.data import LOADERS
 from distsgd.runner.settings.identity import (
@@ -78,7 +78,7 @@ def _drop_newer_dataset_settings(config: Config) -> None:
 
 
 def _parameters(node: Node, path: str) -> Mapping[str, inspect.Parameter]:
-    return inspect.signature(locate(node.get("_target_"), path)).parameters
+    return parameters_of(locate(node.get("_target_"), path))
 
 
 def _accepts(node: Node, path: str, name: str) -> bool:

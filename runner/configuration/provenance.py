@@ -8,7 +8,6 @@ built in and unedited have none. `code_fingerprint`, `graphs`, `samplers` and `d
 from __future__ import annotations
 
 import contextlib
-import inspect
 import os
 import sys
 from collections.abc import Iterator
@@ -16,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from distsgd.core.conf import names, secrets
-from distsgd.core.conf.build import locate, targets
+from distsgd.core.conf.build import locate, parameters_of, targets
 from distsgd.runner.configuration import code_fingerprint, data_fingerprint
 from distsgd.runner.configuration.code_fingerprint import is_own, of_code, own_targets
 from distsgd.runner.configuration.graphs import check_graph
@@ -58,7 +57,7 @@ def _refuse_default_files(config: Config) -> None:
     for group in (each for each in GROUPS if each not in BY_CONTENT):
         if (target := (config.get(group) or {}).get("_target_")) not in own:
             continue
-        for name, parameter in inspect.signature(locate(target, group)).parameters.items():
+        for name, parameter in parameters_of(locate(target, group)).items():
             path = parameter.default
             if name not in config[group] and isinstance(path, str | Path) and os.path.isfile(path):  # noqa: PTH113
                 problem = f"its default is the file {path}, whose edits would give no new run"
@@ -90,9 +89,9 @@ def keep_files(config: Config) -> None:
     results_dir = Path(config.results_dir).expanduser()
     if config.code and config.code == code_fingerprint.of_sources(sources := code_fingerprint.sources(config)):
         files = {}
-        for name, (path, content, _) in sources.items():
+        for name, (path, source, _) in sources.items():
             *folders, last = names.short(name).split(".")
-            files[str(Path(*folders, *[last] * (path.stem == "__init__"), path.name))] = content
+            files[str(Path(*folders, *[last] * (path.stem == "__init__"), path.name))] = source
         kept_files.keep(results_dir, config.code, files)
     for group in (each for each in GROUPS if each != "dataset"):
         if (fingerprint := config.get(BY_CONTENT.get(group, "data_fingerprint"))) in (None, UNKNOWN):

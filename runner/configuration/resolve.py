@@ -116,7 +116,7 @@ def _was_one_by_one(folder: Path) -> bool:
     """Return whether the folder holds a run from the time when that was the default."""
     try:
         return select(configured.part(RunFolder(folder).config_file, "problem"), "problem.batched") is False
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

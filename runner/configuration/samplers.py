@@ -9,7 +9,7 @@ from torch import Tensor
 from distsgd.algorithms.allreduce import AllReduce
 from distsgd.algorithms.blocks import Blocks
 from distsgd.core.conf import names
-from distsgd.core.conf.build import build, locate
+from distsgd.core.conf.build import build, locate, parameters_of
 from distsgd.runner.data.clients import Clients
 from distsgd.runner.data.fingerprint import of_tensors
 from distsgd.runner.data.sampling import OwnShards, Sampler
@@ -69,7 +69,7 @@ def split_fingerprint(config: Config, labels: Tensor) -> str | None:
 
 
 def _parameters(config: Config) -> Mapping[str, inspect.Parameter]:
-    return inspect.signature(locate(config.sampling.get("_target_"), "sampling")).parameters
+    return parameters_of(locate(config.sampling.get("_target_"), "sampling"))
 
 
 def _is_split(config: Config) -> bool:

@@ -61,6 +61,6 @@ class Handover:
 def _anonymous_file() -> int:
     try:
         return libc.call("memfd_create", b"distsgd-batches", CLOSE_ON_EXEC)
-    except (AttributeError, OSError):  # old C libraries and some sandboxes lack it
+    except AttributeError, OSError:  # old C libraries and some sandboxes lack it
         with tempfile.TemporaryFile() as file:
             return os.dup(file.fileno())

@@ -117,7 +117,7 @@ def checked_shards(returned: Any, workers: int, size: int, name: str) -> list[Te
             [returned[key] for key in sorted(returned, key=_by_number)] if isinstance(returned, Mapping) else returned
         )
         shards = [np.array(sorted(each) if isinstance(each, set) else each) for each in listed]
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise refuse(f"returns a {type(returned).__name__}, which holds no lists of samples") from None
     if len(shards) != workers:
         raise refuse(

@@ -72,7 +72,8 @@ def _fork_server(libraries: Sequence[str], _: object, arguments: Sequence[str], 
             for library in libraries:
                 with contextlib.suppress(ImportError):  # a rank that needs it reports the error
                     importlib.import_module(library)
-        exec(arguments[-1], {})
+        code, *sys.argv[1:] = arguments[arguments.index("-c") + 1 :]
+        exec(code, {})
     except EOFError:  # the launcher was stopped in the middle of a request
         pass
     except Exception:  # the launcher would only see a closed socket

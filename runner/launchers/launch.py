@@ -35,7 +35,7 @@ from distsgd.runner.settings.config import freeze
 from distsgd.runner.settings.schema import Config
 
 Launch = Callable[[Path, Config], None]  # trains the run in a folder to its end; see `local.launch`
-Attempt = Generator[LaunchedRun, None, None]  # see `Sweep._run`
+Attempt = Generator[LaunchedRun]  # see `Sweep._run`
 
 
 def run_all(cells: list[PlannedRun], console: Console, is_brief: bool = False) -> int:

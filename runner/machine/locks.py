@@ -43,7 +43,7 @@ def lock(folder: Path) -> Iterator[bool]:
     with file:
         try:
             yield True
-        except (OSError, KeyboardInterrupt):
+        except OSError, KeyboardInterrupt:
             keep_file = True
             raise
         finally:

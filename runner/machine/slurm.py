@@ -18,6 +18,6 @@ def why_no_slurm() -> str | None:
 def _has_no_cluster(scontrol: str) -> bool:
     try:
         done = subprocess.run([scontrol, "--version"], capture_output=True, timeout=10)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return False
     return b"DNS SRV lookup failed" in done.stderr  # DNS is the last place where SLURM looks for its configuration

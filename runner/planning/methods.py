@@ -5,11 +5,10 @@ are merged into copies of it. Only methods with overrides, and users' classes, a
 """
 
 import copy
-import inspect
 from collections.abc import Callable, Collection, Iterator, Sequence
 from pathlib import Path
 
-from distsgd.core.conf.build import locate, nearest
+from distsgd.core.conf.build import locate, nearest, parameters_of
 from distsgd.core.conf.options import options_of, read_option
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.errors import ConfigError, require
@@ -75,7 +74,7 @@ def on_cluster(
 def _setting_names(name: str, known: Sequence[str], words: Sequence[str], folders: Sequence[Path]) -> set[str]:
     if ":" in name:  # module:Class
         [(config, _)] = compose(Request.of([*words, f"algorithm={name}"]))
-        return {*config.algorithm, *inspect.signature(locate(config.algorithm["_target_"], "algorithm")).parameters}
+        return {*config.algorithm, *parameters_of(locate(config.algorithm["_target_"], "algorithm"))}
     require(name in known, "--methods", name, "there is no such method", nearest(name, known))
     return set(read_option("algorithm", name, folders)[0])
 

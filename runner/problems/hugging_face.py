@@ -5,7 +5,6 @@ Hooks make such a model take and return plain tensors. Unlike a wrapper, they le
 
 import contextlib
 import copy
-import inspect
 import sys
 from collections import Counter
 from collections.abc import Iterator
@@ -16,6 +15,7 @@ import torch
 from torch import Tensor, nn
 from torch.utils.dlpack import from_dlpack
 
+from distsgd.core.conf.build import parameters_of
 from distsgd.runner.problems import frozen, hub
 from distsgd.runner.problems.losses import IGNORED, WithExtraLoss
 
@@ -58,7 +58,7 @@ def unused_loss(model: nn.Module) -> float | None:
 def make_trainable(model: nn.Module) -> None:
     """Make the model return its logits. Called with `targets=` too, it may return them `WithExtraLoss`."""
     base = base_of(model)
-    accepted = {*inspect.signature(base.forward).parameters}
+    accepted = {*parameters_of(base.forward)}
     if getattr(getattr(model, "active_peft_config", None), "is_prompt_learning", False):
         accepted.discard("attention_mask")  # peft would lengthen it, and the experts' loss refuses that
     hooks = _Hooks(accepted, base.config.get_text_config())

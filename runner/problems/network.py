@@ -1,6 +1,5 @@
 """Build the model that a configuration names, and check that it fits the data. It may be any `torch.nn.Module`."""
 
-import inspect
 import json
 import math
 import re
@@ -17,7 +16,7 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.nn.parameter import is_lazy
 from torch.overrides import TorchFunctionMode
 
-from distsgd.core.conf.build import build, locate
+from distsgd.core.conf.build import build, locate, parameters_of
 from distsgd.core.torch_shortcuts import runs_again
 from distsgd.models import PRETRAINED
 from distsgd.models.layers import Dropout, set_dropout_generator
@@ -111,7 +110,7 @@ def plain_network(node: Mapping[str, Any], shape: tuple[int, ...], classes: int,
 def _argument_sets(target: Any, node: Mapping[str, Any], shape: tuple[int, ...], classes: int) -> list[dict[str, Any]]:
     """Return the arguments to try, in order. With **kwargs, as in torchvision, only a call shows which ones fit."""
     known = {"shape": shape, "classes": classes, "num_classes": classes}
-    parameters = inspect.signature(target).parameters
+    parameters = parameters_of(target)
     has_kwargs = any(each.kind is each.VAR_KEYWORD for each in parameters.values())
     subsets = [[*known], ["shape", "classes"], ["num_classes"], []] if has_kwargs else [[*parameters]]
     return [{name: known[name] for name in names if name in known and name not in node} for names in subsets]

@@ -1,6 +1,5 @@
 """A worker's local optimizer: any torch.optim class on the flat iterate, with any schedule."""
 
-import inspect
 import warnings
 from collections.abc import Sequence
 from contextlib import nullcontext
@@ -12,7 +11,7 @@ from torch import Tensor
 
 from distsgd.algorithms.compression.pieces import Sliced
 from distsgd.algorithms.worker import LateStep
-from distsgd.core.conf.build import build, locate
+from distsgd.core.conf.build import build, locate, parameters_of
 from distsgd.core.layers import Layer
 from distsgd.core.optimizer_state import forgetting, rates_of, using_rates
 from distsgd.core.torch_shortcuts import bare_step, fused_sgd_step, without_compiler
@@ -43,11 +42,11 @@ class LocalOptimizer:
         paced: bool = False,
     ) -> None:
         self.parameter = torch.nn.Parameter(torch.empty_like(like))
-        accepted = inspect.signature(locate(optimizer.get("_target_"), "optimizer")).parameters
+        accepted = parameters_of(locate(optimizer.get("_target_"), "optimizer"))
         self.settings = settings = {key: value for key, value in optimizer.items() if key != "reference_lr"}
         self.clip_norm = None if "clip_norm" in accepted else checked(settings.pop("clip_norm", None))
         # A fused step reads and writes each vector once. Torch's default on CPUs does so for every term of the update.
-        lacks_kernel = like.is_cuda and optimizer["_target_"].endswith(".Adagrad")  # in torch 2.8
+        lacks_kernel = like.is_cuda and optimizer["_target_"].endswith(".Adagrad")
         if "fused" in accepted and not lacks_kernel:
             settings.setdefault("fused", not (settings.get("foreach") or settings.get("differentiable")))
         extra = {"layers": layers} if "layers" in accepted else {}

@@ -196,7 +196,7 @@ def csv_cell(value: object) -> object:
     """Put ' before text that a spreadsheet would take for a formula. Numbers stay as they are."""
     if not isinstance(value, str):
         return value
-    text = re.sub("\r\n?", "\n", value)  # Python 3.11.7 does not quote a \r, which would start a new row
+    text = re.sub("\r\n?", "\n", value)
     return f"'{text}" if _FORMULA.match(text) else text
 
 

@@ -309,7 +309,7 @@ def _cluster_of(run: Row) -> str:
     """
     try:
         bytes_per_s = float(changed_settings(run)["cluster.inter.bandwidth"])
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return str(run.get("cluster"))
     return f"{run.get('cluster')} set to {8 * bytes_per_s / 1e6:,g} Mbit/s"
 

@@ -16,7 +16,7 @@ from distsgd.runner.runs.order import natural_order
 _PALETTE = {
     "#0072B2": "sgp sasgd hier_avg diloco allreduce_then_diloco qg_dsgdm sparta scaffold",  # blue
     "#D55E00": "allreduce k_avg lsgd async_lsgd",  # red
-    "#009E73": "dpsgd local_sgd hier_sasgd qsr eager_diloco decoupled_momentum grouping_sgd split_local_sgd fedavg",  # green
+    "#009E73": "dpsgd local_sgd hier_sasgd qsr eager_diloco decoupled_momentum grouping_sgd split_local_sgd fedavg",
     "#E69F00": "gossip_push downpour slowmo adpsgd gradient_tracking step_ahead",  # orange
     "#CC79A7": "easgd eamsgd slowmo_sgp easgd_sync gossip_pga async_local_sgd muloco sparseloco d2",  # pink
     "#56B4E9": "gossip_pull osgp noloco allreduce_then_noloco two_then_one_peer_sgp error_reset",  # sky blue

@@ -96,7 +96,7 @@ def _local_time(run: Run) -> str | None:
     try:
         moment = datetime.fromtimestamp(updated) if is_number(updated) else datetime.fromisoformat(updated)
         return moment.astimezone().strftime("%Y-%m-%d %H:%M")
-    except (TypeError, ValueError, OverflowError, OSError):
+    except TypeError, ValueError, OverflowError, OSError:
         return None
 
 

@@ -57,7 +57,7 @@ def stand_in(run: Run, config: Config | None = None) -> Run:
     try:
         config = config or configured.read_only(RunFolder(run.folder).config_file)
         known = _described(config)
-    except (ValueError, TypeError, AttributeError):
+    except ValueError, TypeError, AttributeError:
         return run
     status = _STATUSES.get(run.status, run.status)
     return StandIn(run.folder, run.group, status, run.state, config=config, known=known) if known["algorithm"] else run

@@ -6,12 +6,11 @@ only the tree has children. A word that applies to no cell stays, and is refused
 """
 
 import copy
-import inspect
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from distsgd.core.conf import letters, names
-from distsgd.core.conf.build import locate, targets
+from distsgd.core.conf.build import locate, parameters_of, targets
 from distsgd.core.conf.options import RUNNER_KEYS
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError
@@ -85,7 +84,7 @@ def _takes(target: str, key: str, options: Node) -> bool:
     if key in OF_THE_RUNNER or (group not in WITHOUT_BASE and has(options, key)):
         return True
     try:
-        parameters = inspect.signature(locate(names.standard(target), group)).parameters.values()
+        parameters = parameters_of(locate(names.standard(target), group)).values()
     except ConfigError:  # planning reports it
         return True
     has_any = any(each.kind is each.VAR_KEYWORD and each.name != "backend_kwargs" for each in parameters)  # NetworkX's

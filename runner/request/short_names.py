@@ -3,13 +3,12 @@
 The letters of a method's paper are short names too: H=100 and algorithm.H=100 mean algorithm.period=100.
 """
 
-import inspect
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from difflib import get_close_matches
 
 from distsgd.core.conf import letters
-from distsgd.core.conf.build import dotted, locate
+from distsgd.core.conf.build import dotted, locate, parameters_of
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.request.compose import compose_all
 from distsgd.runner.request.request import Request, Setting
@@ -78,7 +77,7 @@ def _of_own_code(setting: Setting, configs: Sequence[Composed], lines: Sequence[
     meant = set()
     for config in _chosen_options(lines, with_targets=True):
         for path in (key.removesuffix("._target_") for key in config.typed if key.endswith("._target_")):
-            if setting.key in inspect.signature(locate(select(config, path)["_target_"], path)).parameters:
+            if setting.key in parameters_of(locate(select(config, path)["_target_"], path)):
                 meant.add(f"{path}.{setting.key}")
     if len(meant) > 1:
         raise setting.refusal(f"could be {' or '.join(sorted(meant))}", "write one of them")

@@ -222,7 +222,7 @@ def _config_problem(folder: Path) -> str | None:
 def _parse_evaluation(line: bytes) -> Row | None:
     try:
         row = json.loads(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     if not isinstance(row, dict) or not is_number(row.get("epoch")) or not math.isfinite(row["epoch"]):
         return None

@@ -45,7 +45,7 @@ class Attendance:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._member, name)
 
-    async def run(self, algorithm: Algorithm) -> AsyncGenerator[Vector, None]:
+    async def run(self, algorithm: Algorithm) -> AsyncGenerator[Vector]:
         """Run the algorithm, and bring returning workers up to date between its steps."""
         async for x in algorithm.run(cast("Worker", self)):
             yield x

@@ -18,7 +18,7 @@ class Probe(ABC):
     length: int = 1  # elements in the vector that is sent
     topology: ClassVar[Literal["none"]] = "none"
 
-    async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
+    async def run(self, worker: Worker) -> AsyncGenerator[Vector]:
         x, part = worker.initial(), torch.zeros(self.length)
         while await worker.has_work():
             await worker.gradient(x)

@@ -53,7 +53,7 @@ class Clock:
             self.lacking = sum(not each for each in self.ended)
             yield counters
 
-    def steps(self) -> Generator[np.ndarray, None, None]:
+    def steps(self) -> Generator[np.ndarray]:
         """Yield the workers' `counters_of` after each step, as (workers, 4)."""
         history: list[np.ndarray] = []
         enough, done, gained, known = 2 * WINDOW, 0, np.zeros(()), 0

@@ -153,7 +153,7 @@ def _train(stack: list[list[Run]], first: Task, device: torch.device, known: Map
                 threads.enter_context(closing(task.replicas))
             _train_tasks(stack, tasks, known)
         return
-    except (OSError, DataError):  # no other engine would help
+    except OSError, DataError:  # no other engine would help
         raise
     except Exception as error:
         setting = error.setting if isinstance(error, DifferentRunsError) else _numbers_of

@@ -187,7 +187,7 @@ class Simulation:
             self.replicas.close()
 
 
-async def to_the_end(run: AsyncGenerator[Vector, None], worker: VirtualWorker) -> AsyncGenerator[Vector, None]:
+async def to_the_end(run: AsyncGenerator[Vector], worker: VirtualWorker) -> AsyncGenerator[Vector]:
     async for x in run:
         yield x
     await worker.leave()

@@ -22,7 +22,7 @@ class Grid:
     def rate(self, place: float) -> float:
         return float(f"{self.start * self.factor**place:.4g}")
 
-    def rounds(self, outcomes: Mapping[float, Outcome]) -> Generator[list[float], None, None]:
+    def rounds(self, outcomes: Mapping[float, Outcome]) -> Generator[list[float]]:
         """Yield the rates of each round. The caller adds their `outcomes` before it asks for the next."""
         places: list[float] = []
         new: list[float] = [-1, 0, 1]

@@ -247,7 +247,7 @@ def interpreter() -> str | None:
     for path in (Path(sys.executable).resolve(), Path(f"/usr/bin/python{sys.version_info[0]}.{sys.version_info[1]}")):
         try:
             subprocess.run([path, "-c", "import distsgd"], user=NOBODY, check=True, capture_output=True, env=OWN)
-        except (OSError, subprocess.CalledProcessError):
+        except OSError, subprocess.CalledProcessError:
             continue
         return str(path)
     return None

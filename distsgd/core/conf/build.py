@@ -9,6 +9,7 @@ import inspect
 import re
 import types
 import typing
+from annotationlib import Format
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from pkgutil import resolve_name
@@ -118,15 +119,20 @@ def as_config_error(error: Exception, key: str = "") -> ConfigError:
     return ConfigError(key, ..., secrets.removed(str(error)) or type(error).__name__)
 
 
+def parameters_of(target: Callable[..., Any]) -> Mapping[str, inspect.Parameter]:
+    """Return a callable's parameters, also if its annotations have names that only a type checker imports."""
+    return inspect.signature(target, annotation_format=Format.FORWARDREF).parameters
+
+
 @lru_cache(maxsize=1024)
 def _signature(target: Callable[..., Any]) -> tuple[list[inspect.Parameter], dict[str, Any]]:
     """Return the parameters and type hints of a callable."""
-    parameters = list(inspect.signature(target).parameters.values())
+    parameters = list(parameters_of(target).values())
     # The hints of inherited dataclass fields can only be evaluated on the class, not on its __init__.
     annotated = target.__init__ if inspect.isclass(target) and not dataclasses.is_dataclass(target) else target
     try:
         return parameters, typing.get_type_hints(annotated)
-    except (NameError, TypeError, AttributeError, SyntaxError):  # annotations that only a type checker can read
+    except NameError, TypeError, AttributeError, SyntaxError:  # annotations that only a type checker can read
         return parameters, {}
 
 

@@ -1,7 +1,6 @@
 """Build a topology, and check that it suits the method."""
 
 import contextlib
-import inspect
 import math
 import traceback
 from fractions import Fraction
@@ -11,7 +10,7 @@ from typing import Any
 
 from distsgd.algorithms.topologies import sequence
 from distsgd.algorithms.topology import MOST_EDGES, Graph, Mixing, Phases, Topology, check_limits, parents
-from distsgd.core.conf.build import Node, build, locate
+from distsgd.core.conf.build import Node, build, locate, parameters_of
 from distsgd.core.graphs.naming import file_name, is_file
 from distsgd.core.graphs.objects import as_topology
 from distsgd.core.graphs.weights import Tell, disconnection
@@ -55,7 +54,7 @@ def _called(node: Node, size: int, name: str) -> tuple[object, str]:
 
     Its first argument is the number of workers, unless the settings give that argument, or it has none.
     """
-    parameters = dict(inspect.signature(locate(node.get("_target_"), "topology")).parameters)
+    parameters = dict(parameters_of(locate(node.get("_target_"), "topology")))
     for of_networkx in ("create_using", "backend_kwargs"):
         parameters.pop(of_networkx, None)
     positional = [key for key, each in parameters.items() if each.kind < each.KEYWORD_ONLY]

@@ -159,7 +159,7 @@ def is_dead(record: Row) -> bool:
         os.kill(record["pid"], 0)  # this sends nothing
     except PermissionError:  # it lives, and belongs to another user
         return False
-    except (ProcessLookupError, OverflowError, TypeError):
+    except ProcessLookupError, OverflowError, TypeError:
         return True
     return False
 

@@ -19,7 +19,7 @@ def number(cell: str) -> float | None:
     """Return the value of a cell such as 0.5, 1/3 or True, or None if it is no number."""
     try:
         return float(Fraction(cell) if "/" in cell else cell)
-    except (ValueError, ZeroDivisionError):
+    except ValueError, ZeroDivisionError:
         return TRUTH.get(cell.lower())
 
 

@@ -92,7 +92,7 @@ def _read(content: bytes, reading: Reading, path: Path) -> list[Links]:
 def _parsed(parse: Any, *arguments: Any) -> Any:
     try:
         return parse(*arguments)
-    except (GraphError, ConfigError):
+    except GraphError, ConfigError:
         raise
     except Exception as error:  # each library has its own errors for a damaged file
         reason = str(error).partition("\n")[0]

@@ -109,7 +109,7 @@ def _weight(data: Any) -> float:
     weight = data.get("weight", 1) if isinstance(data, Mapping) else data
     try:
         return float(weight)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise GraphError(f"has the weight {weight!r:.40}, which is no number") from None
 
 

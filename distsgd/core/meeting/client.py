@@ -42,7 +42,7 @@ class Client:
         try:
             self.identity()
             return
-        except (SecretError, ProtocolError):
+        except SecretError, ProtocolError:
             raise
         except OSError:
             pass
@@ -114,7 +114,7 @@ class Client:
         request = operation, self._key(key), value
         try:
             error, result, value = self._on(self._idle.pop(), request)
-        except (IndexError, ConnectionError):  # the server may have restarted. Each operation can be repeated
+        except IndexError, ConnectionError:  # the server may have restarted. Each operation can be repeated
             error, result, value = self._on(self._dial()[1], request)
         if error:
             raise OSError(f"on the server: {error}")

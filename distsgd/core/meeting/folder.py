@@ -30,7 +30,7 @@ class Folder:
                 if os.fstat(file.fileno()).st_size > MOST_BYTES:
                     raise OSError(errno.EFBIG, f"{key} has more than {MOST_BYTES} bytes")
                 return file.read()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
 
     def put(self, key: str, value: bytes) -> None:
@@ -57,7 +57,7 @@ class Folder:
         try:
             with os.scandir(self.path / folder) as entries:
                 return [each.name for each in entries if not each.name.startswith(".")]
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return []
 
     def relay(self, own: str, other: str, is_wanted: Callable[[], bool]) -> None:

@@ -53,7 +53,7 @@ def get_json(store: Store, key: str) -> dict[str, Any]:
     """Return a JSON object, or {} if it is missing or damaged."""
     try:
         content = json.loads(store.get(key) or b"{}")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return content if isinstance(content, dict) else {}
 

@@ -63,7 +63,7 @@ def drive(awaitable: Awaitable[T], turn: Turn | None = None) -> T:
         return value
 
 
-def iterates(run: AsyncGenerator[T, None], turn: Turn | None = None) -> Iterator[T]:
+def iterates(run: AsyncGenerator[T], turn: Turn | None = None) -> Iterator[T]:
     """Turn an async generator into a plain iterator."""
     with contextlib.nullcontext() if turn is None else turn.lock:
         while True:

@@ -173,7 +173,7 @@ def _described(dataset: Any) -> str:
 
     try:
         first = checksum()
-    except (KeyError, TypeError, IndexError):
+    except KeyError, TypeError, IndexError:
         return f"{count:,} samples"
     return f"{count:,} samples" + f" with the checksum {first:08x}" * (first == checksum())
 

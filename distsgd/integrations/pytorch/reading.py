@@ -138,7 +138,7 @@ class FromLoader:
 class Epoch(Iterator[Any]):
     """One pass of the script over its training loader."""
 
-    def __init__(self, reading: FromLoader, batches: Generator[Any, None, None]) -> None:
+    def __init__(self, reading: FromLoader, batches: Generator[Any]) -> None:
         self.reading = reading
         self.batches = batches
         self.count = 0

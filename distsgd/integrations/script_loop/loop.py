@@ -144,7 +144,7 @@ class ScriptLoop:
             self.participant.show_average()
         return result
 
-    def batches(self) -> Generator[Any, None, None]:
+    def batches(self) -> Generator[Any]:
         """Yield the rest of the script's epoch."""
         self.files.end_loans()
         if self.place is Place.AFTER_BREAK and self.feed.length:
@@ -243,7 +243,7 @@ class ScriptLoop:
         end = min(self._end, self.position.batches + MOST_LATE_BATCHES * has_own_end)
         return self._replay.missed(self._end - self._per_epoch, end) if self._replay else range(0)
 
-    def _rest_of_epoch(self) -> Generator[Any, None, None]:
+    def _rest_of_epoch(self) -> Generator[Any]:
         position = self.position
         self.place = Place.BETWEEN_EPOCHS
         while self._may_train() or self._missed:

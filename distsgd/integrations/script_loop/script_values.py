@@ -117,7 +117,7 @@ class ScriptValues:
                     states[path] = packed(value, named, live)
                 except IsLiveError:
                     continue
-                except (TypeError, RecursionError):
+                except TypeError, RecursionError:
                     lost += [path] * (type(value) not in (tuple, *DICTS))  # the members of a dictionary come next
         numbers = {path: packed(each, {}, ()) for path, each in self._numbers.items() if path in self._changed}
         return {"values": states | numbers, "lost": lost, "is_whole": True}

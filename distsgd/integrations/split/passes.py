@@ -265,7 +265,7 @@ class Passes:
         self.data.close()
         return found
 
-    def trial(self) -> Generator[Any, None, None]:
+    def trial(self) -> Generator[Any]:
         """Yield batches whose passes are timed, and train nothing."""
         samples = self.data.examples(min(self.own.batch_size, self.shape.batch_size))
         with self.participant.idle():

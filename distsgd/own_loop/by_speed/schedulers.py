@@ -61,7 +61,7 @@ def _is_scheduler(each: Any) -> bool:
     """It has a state, and a method `step` that needs no arguments."""
     try:
         inspect.signature(each.step).bind()
-    except (AttributeError, TypeError, ValueError):
+    except AttributeError, TypeError, ValueError:
         return False
     return hasattr(each, "state_dict") and not isinstance(each, Optimizer)
 

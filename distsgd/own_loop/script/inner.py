@@ -34,7 +34,7 @@ def with_own_weights(optimizer: optim.Optimizer, keeps: str) -> ConfigError:
 
 
 class Inner:
-    """Takes the place of `runner.problems.optimizer.LocalOptimizer`. The user's loop does the clipping and the scheduling.
+    """Takes the place of the runner's `LocalOptimizer`. The user's loop does the clipping and the scheduling.
 
     `stay_inside` holds the ranks of this worker, if workers have their own gradients and weights.
     """

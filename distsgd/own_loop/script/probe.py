@@ -7,7 +7,6 @@ tensor. Its steps change nothing in the script.
 
 import copy
 import enum
-import inspect
 import random
 import warnings
 from collections import OrderedDict
@@ -22,6 +21,7 @@ from torch import Tensor
 from torch.optim import Optimizer
 
 from distsgd.algorithms.devices import widest
+from distsgd.core.conf.build import parameters_of
 from distsgd.core.torch_shortcuts import is_torchs
 from distsgd.own_loop.diagnosis.traffic import Silence
 from distsgd.own_loop.script import random_states
@@ -85,7 +85,7 @@ def _without_traces(device: torch.device) -> Iterator[None]:
 
 
 def _takes_closure(optimizer: Optimizer) -> bool:
-    first = [*inspect.signature(type(optimizer).step).parameters][1:2]
+    first = [*parameters_of(type(optimizer).step)][1:2]
     return first in (["closure"], ["args"])
 
 

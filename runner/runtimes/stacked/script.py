@@ -97,7 +97,7 @@ class Script:
 
 async def replay(
     worker: Worker, next_step: Callable[[], Step | None], mixings: list[Mixing], whole: Layout, compresses: bool
-) -> AsyncGenerator[Vector, None]:
+) -> AsyncGenerator[Vector]:
     """Make the calls of a script on one worker. An iterate has the layout `whole`, and only a compression reads it."""
 
     def blank(layout: Layout) -> Any:

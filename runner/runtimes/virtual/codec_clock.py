@@ -55,7 +55,7 @@ class CodecClock:
     def decode(self, like: Vector, messages: int = 1) -> None:
         self._work(messages * self.speeds.decode_s * self._bytes_of(like))
 
-    async def steps(self, run: AsyncGenerator[Vector, None]) -> AsyncGenerator[Vector, None]:
+    async def steps(self, run: AsyncGenerator[Vector]) -> AsyncGenerator[Vector]:
         async for x in run:
             await self._catch_up()
             yield x

@@ -66,7 +66,7 @@ class Task:
         self,
         engine: Engine,
         name: str,
-        run: AsyncGenerator[Vector, None],
+        run: AsyncGenerator[Vector],
         yielded: Callable[[Vector], None],
         awaited: Coroutine[Any, Any, None] | None = None,
     ) -> None:

@@ -169,7 +169,7 @@ class Messages(Pending[None]):
             await self
         return unread.popleft()
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         yield self
 
     def describe(self) -> str:
@@ -183,7 +183,7 @@ class Leave(Pending[None]):
         super().__init__()
         self.worker, self.farewells = worker, farewells
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         if not self.farewells.is_over:
             begun_s = self.worker.clock.now()
             self.farewells.leaving[self.worker.rank] = self

@@ -41,7 +41,7 @@ from distsgd.runner.runtimes.virtual.reductions import (
 
 MOST_LOSSES = 1000  # the run fails if one asynchronous message is lost more often
 TRUE, FALSE = Ready(True), Ready(False)
-Run = AsyncGenerator[Vector, None]
+Run = AsyncGenerator[Vector]
 
 
 class Cluster(Hardware):

@@ -31,12 +31,12 @@ class Talk:
     def __init__(self, name: str) -> None:
         self.script, self.server, self.notes = globals()[name], globals().get(f"{name}_server"), []
 
-    async def run(self, worker: Any) -> AsyncGenerator[Any, None]:
+    async def run(self, worker: Any) -> AsyncGenerator[Any]:
         await self.script(worker, self.notes)
         for nothing in ():
             yield nothing
 
-    async def serve(self, worker: Any) -> AsyncGenerator[Any, None]:
+    async def serve(self, worker: Any) -> AsyncGenerator[Any]:
         await self.server(worker, self.notes)
         for nothing in ():
             yield nothing

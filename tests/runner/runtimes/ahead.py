@@ -27,7 +27,7 @@ class Ahead:
     topology = "none"
     synchronous = True
 
-    async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
+    async def run(self, worker: Worker) -> AsyncGenerator[Vector]:
         s = worker.restore(State(worker.initial()))
         end = worker.layers[-1].place.stop
         while await worker.has_work():
@@ -58,7 +58,7 @@ class Beside:
     topology = "none"
     synchronous = True
 
-    async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
+    async def run(self, worker: Worker) -> AsyncGenerator[Vector]:
         x = worker.initial()
         mean = worker.all_reduce(x[: round(self.part * worker.layers[-1].place.stop)], worker.everyone)
         if self.sends == "gradient":

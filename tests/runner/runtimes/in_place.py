@@ -32,7 +32,7 @@ class InPlace:
     topology = "none"
     synchronous = True
 
-    async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
+    async def run(self, worker: Worker) -> AsyncGenerator[Vector]:
         s = worker.restore(State(worker.initial(), worker.initial()))
         s.x.add_(0.01 * worker.rank)
         while await worker.has_work():
@@ -135,7 +135,7 @@ class Resent(InPlace):
 class AfterItsEnd(InPlace):
     """Changes a vector after yielding it, and after passing it to all_reduce."""
 
-    async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
+    async def run(self, worker: Worker) -> AsyncGenerator[Vector]:
         s = worker.restore(State(worker.initial(), worker.initial()))
         while await worker.has_work():
             mean = worker.all_reduce(s.anchor, worker.everyone)
@@ -152,7 +152,7 @@ class Served(InPlace):
 
     synchronous = False
 
-    async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
+    async def run(self, worker: Worker) -> AsyncGenerator[Vector]:
         s = worker.restore(State(worker.initial(), worker.initial()))
         [server] = worker.servers
         while await worker.has_work():
@@ -167,7 +167,7 @@ class Served(InPlace):
         worker.send(server, "push", (s.x, 0.0))
         await worker.leave()
 
-    async def serve(self, worker: Worker) -> AsyncGenerator[Vector, None]:
+    async def serve(self, worker: Worker) -> AsyncGenerator[Vector]:
         s = worker.restore(State(worker.initial(), torch.zeros(())))
         training = set(range(worker.size))
         while training:

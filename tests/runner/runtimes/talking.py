@@ -26,12 +26,12 @@ class Talk:
     def __init__(self, script: Script, server: Script | None) -> None:
         self.script, self.server = script, server
 
-    async def run(self, worker: Any) -> AsyncGenerator[Any, None]:
+    async def run(self, worker: Any) -> AsyncGenerator[Any]:
         await self.script(worker)
         for nothing in ():
             yield nothing
 
-    async def serve(self, worker: Any) -> AsyncGenerator[Any, None]:
+    async def serve(self, worker: Any) -> AsyncGenerator[Any]:
         assert self.server is not None
         await self.server(worker)
         for nothing in ():
