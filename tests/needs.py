@@ -6,6 +6,7 @@ Mark such a test with `pytest.mark.needs("browser")`. A test that uses the fixtu
 import platform
 import shutil
 from importlib.metadata import version
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -14,7 +15,7 @@ import pytest
 def _can_build_stand_in():
     import torch
 
-    is_known = version("torch").startswith("2.15.") and torch.version.cuda and platform.machine() == "x86_64"
+    is_known = version("torch").startswith("2.16.") and torch.version.cuda and platform.machine() == "x86_64"
     return is_known and shutil.which("g++")
 
 
@@ -31,7 +32,8 @@ NEEDS = {  # how to find it, and how to install it
         "micromamba create -p DIR -c conda-forge minio-server, and add DIR/bin to the PATH",
     ),
     "slurm": (lambda: shutil.which("sbatch"), "scripts/slurm_box start"),
-    "stand_in": (_can_build_stand_in, "apt-get install g++, and the CUDA build of torch 2.15 on x86"),
+    "stand_in": (_can_build_stand_in, "apt-get install g++, and the CUDA build of torch 2.16 on x86"),
+    "trackio": (lambda: find_spec("trackio"), "pip install trackio, which needs glibc 2.39 or Rust"),
 }
 
 

@@ -1,6 +1,5 @@
 """Reads the variables of the script that is calling, and sets its counters after a jump."""
 
-import ctypes
 import inspect
 import sys
 import threading
@@ -8,7 +7,7 @@ import traceback
 from argparse import Namespace
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import cache
 from types import FrameType, SimpleNamespace
 from typing import Any
@@ -28,8 +27,7 @@ def variables(frames: Sequence[FrameType] = ()) -> dict[str, Any]:
     """
     found: dict[str, Any] = {}
     for frame in frames or sorted(script_frames(), key=lambda each: each.f_code.co_name in ("__iter__", "__next__")):
-        with _locals_of(frame) as own:
-            found = dict(own) | found
+        found = dict(frame.f_locals) | found
     return {name: found[name] for name in sorted(found) if not name.startswith(("__", "."))}
 
 
@@ -43,33 +41,28 @@ def counts_named(names: Sequence[str] = ()) -> dict[str, int]:
     """Return the whole numbers with these names, or all, as `number_named` finds them."""
     found: dict[str, int] = {}
     for frame in script_frames():
-        with _locals_of(frame) as own:
-            for scope in _scopes(own):
-                found = {str(name): scope[name] for name in names or scope if type(scope.get(name)) is int} | found
+        for scope in _scopes(frame.f_locals):
+            found = {str(name): scope[name] for name in names or scope if type(scope.get(name)) is int} | found
     return found
 
 
 def set_counter(counted: int, steps: int, names: Sequence[str] = COUNTERS) -> str | None:
     """Set the variable that has one of the usual names and has `counted` just so many steps. Return its name."""
     for frame in script_frames():
-        with _locals_of(frame) as own:
-            places = [(scope, name) for scope in _scopes(own) for name in names]
-            for scope, name in [*places, (getattr(own.get("self"), "__dict__", {}), "step")]:
-                if type(scope.get(name)) is int and scope[name] == counted:
-                    scope[name] = steps
-                    _write_back(frame)
-                    return name
+        own = frame.f_locals
+        places = [(scope, name) for scope in _scopes(own) for name in names]
+        for scope, name in [*places, (getattr(own.get("self"), "__dict__", {}), "step")]:
+            if type(scope.get(name)) is int and scope[name] == counted:
+                scope[name] = steps
+                return name
     return None
 
 
-def _each_scope(visit: Callable[[str, dict[str, Any]], object], writes: bool = False) -> None:
+def _each_scope(visit: Callable[[str, dict[str, Any]], object]) -> None:
     """Visit the variables of each running function, the innermost first, and then the globals of their modules."""
     frames = [*script_frames()]
     for frame in (each for each in frames if each.f_code.co_flags & inspect.CO_OPTIMIZED):
-        with _locals_of(frame) as own:
-            visit(frame.f_code.co_name, own)
-            if writes:
-                _write_back(frame)
+        visit(frame.f_code.co_name, frame.f_locals)
     for scope in {id(frame.f_globals): frame.f_globals for frame in frames}.values():
         visit(str(scope.get("__name__")).replace("__mp_main__", "__main__"), scope)
 
@@ -132,13 +125,7 @@ def set_values(values: Mapping[str, Any]) -> None:
                 scope[name] = left.pop(path)
 
     if values:
-        _each_scope(write, writes=True)
-
-
-def _write_back(frame: FrameType) -> None:
-    """Do as debuggers do. It works once after each reading of `f_locals`."""
-    if sys.version_info < (3, 13):
-        ctypes.pythonapi.PyFrame_LocalsToFast(ctypes.py_object(frame), ctypes.c_int(0))
+        _each_scope(write)
 
 
 def uses(name: str) -> bool:
@@ -166,14 +153,3 @@ def script_frames() -> Iterator[FrameType]:
             frames.append(frame)
         frame = frame.f_back
     return iter(frames)
-
-
-@contextmanager
-def _locals_of(frame: FrameType) -> Iterator[dict[str, Any]]:
-    """Before Python 3.13, a function keeps this copy of its variables. It would hold on to deleted tensors."""
-    own = frame.f_locals
-    is_copy = type(own) is dict and frame.f_code.co_flags & inspect.CO_OPTIMIZED
-    is_used = "locals" in frame.f_code.co_names or frame.f_trace is not None
-    yield own
-    if is_copy and not is_used:
-        own.clear()

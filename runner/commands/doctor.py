@@ -25,7 +25,7 @@ from distsgd.runner.machine.slurm import why_no_slurm
 from distsgd.runner.request.request import Request
 from distsgd.runner.runs.folder import check_writable
 
-TORCH = (2, 16)
+TORCH = (2, 15)
 GLOO_TIMEOUT_S, DNS_TIMEOUT_S = 30.0, 5.0
 LITTLE_DISK, HARDLY_ANY_DISK, QUOTA_PROBE = 5e9, 2e8, 10_000_000  # bytes
 NO_SLURM = "launcher=local and launcher=simulated work without SLURM"

@@ -61,7 +61,6 @@ OPTIONAL = {  # the code has a fallback for these, or only recognizes them. An o
     "torch.distributed.fsdp._fully_shard._fsdp_state": "_fsdp_param_group _fsdp_param_groups",
     "torch.distributed.fsdp._fully_shard._fsdp_param": "_sharded_param_data",
 }
-NOT_IN_2_8 = {"_fsdp_param_groups"}
 UNSEEN = {"_optimizer_step_pre_hooks", "_optimizer_step_post_hooks"}  # the code builds these names from parts
 NOT_TORCHS = """
     _asdict _replace _fields _exit _getframe _forkserver _resource_tracker _reconstruct _target_ _hooks _optimizer_step_
@@ -150,7 +149,7 @@ def test_this_torch_has_the_optional_names():
 
     import_module("torch._inductor")
     missing = {name for owner, names in OPTIONAL.items() for name in names.split() if not has(owner, name)}
-    assert missing <= (NOT_IN_2_8 if torch.__version__ < "2.15" else set())
+    assert not missing
 
 
 @pytest.fixture

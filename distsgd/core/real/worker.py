@@ -4,14 +4,12 @@ If a worker has several processes, each runs the algorithm on the same iterates.
 process sends its share of every message, and the receivers put the shares together inside their node.
 """
 
-import inspect
 from collections.abc import Callable, Collection, Coroutine, Generator, Mapping, Sequence
 from functools import cached_property, partial
 from typing import Any, cast
 
 import torch
 import torch.distributed as dist
-from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.algorithms.compression.encoding import Memory
 from distsgd.algorithms.compression.scattered import Scattered
@@ -34,11 +32,7 @@ from distsgd.core.survival import reuses_memory
 from distsgd.core.torch_shortcuts import version
 from distsgd.core.vectors import refuse_changed
 
-# Each worker keeps its own BatchNorm buffers. Torch 2.15 renamed this switch and warns about the old name.
-_ddp_settings = inspect.signature(DistributedDataParallel).parameters
-OWN_BUFFERS: dict[str, Any] = {
-    "forward_sync_buffers" if "forward_sync_buffers" in _ddp_settings else "broadcast_buffers": False
-}
+OWN_BUFFERS: dict[str, Any] = {"forward_sync_buffers": False}  # each worker keeps its own BatchNorm buffers
 
 
 class GradientRequest(Request[Vector]):

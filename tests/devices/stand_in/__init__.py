@@ -5,7 +5,7 @@
 
 device.cpp replaces the device's allocator, hooks and kernels inside the process. Each kernel runs the CPU's
 kernel on the same memory. So tensors are plain tensors, `device.type` is "cuda", and scripts need no change.
-It needs g++ (15 s, once). It uses private parts of torch, so it needs the CUDA build of torch 2.15 on x86 Linux.
+It needs g++ (15 s, once). It uses private parts of torch, so it needs the CUDA build of torch 2.16 on x86 Linux.
 
 Works: autograd with its device threads, autocast, GradScaler, fused and foreach optimizers, generators, pinned memory,
 events, DLPack, torch.save, DDP, FSDP2, Trainer, Accelerate, Lightning, and "nccl" groups, which gloo carries.

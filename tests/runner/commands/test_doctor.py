@@ -54,11 +54,7 @@ def test_processes_that_cannot_meet_are_told() -> None:
     assert "no_such0" in said
 
 
-def test_another_python_or_torch_fails(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(doctor, "PYTHON", ((3, 90), (3, 92)))
-    [finding] = doctor.python()
-    assert finding.level == "failed"
-    assert "must be 3.90 to 3.91" in finding.what
+def test_an_older_torch_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(doctor, "TORCH", (99, 0))
     [finding] = doctor.torch()
     assert finding.level == "failed"
@@ -129,7 +125,7 @@ def test_what_fails_shows_in_the_exit_status(
         monkeypatch.setattr(doctor, check, lambda: iter([Finding("warning", "odd", "mend it")]))
     for check in ("left_over", "cores", "memory", "shared_memory", "open_files", "temporary_folder", "addresses"):
         monkeypatch.setattr(surroundings, check, lambda: iter([]))
-    monkeypatch.setattr(doctor, "PYTHON", ((3, 90), (3, 92)))
+    monkeypatch.setattr(doctor, "python", lambda: iter([Finding("failed", "broken")]))
     assert doctor.examine(tmp_path) == 1
     out = capsys.readouterr().out
     assert "warning  odd\n         -> mend it\n" in out

@@ -31,7 +31,8 @@ import json, sys, trackio
 [run] = [run for run in trackio.Api().runs("distsgd") if run.name.endswith(sys.argv[1])]
 print(json.dumps([run.config, trackio.SQLiteStorage.get_logs("distsgd", run_id=run.id)]))
 """
-each_tracker = pytest.mark.parametrize("name", TRACKERS)
+TRACKIO = pytest.mark.needs("trackio")
+each_tracker = pytest.mark.parametrize("name", [pytest.param(n, marks=[TRACKIO] * (n == "trackio")) for n in TRACKERS])
 
 
 @pytest.fixture(autouse=True)
@@ -118,7 +119,7 @@ def succeeds(*typed, cwd):
     [
         ("recording.tracker=none", []),
         ("recording.tracker=null", []),
-        ("recording.tracker=trackio", ["trackio"]),
+        pytest.param("recording.tracker=trackio", ["trackio"], marks=TRACKIO),
         ("tensorboard=true", ["tensorboard"]),
         ("tensorboard=true recording.tracker=tensorboard", ["tensorboard"]),
         ("tensorboard=true recording.tracker=wandb", ["tensorboard", "wandb"]),
@@ -152,9 +153,9 @@ def test_a_wrong_key_is_refused(key):
 
 
 def test_a_sweep_over_trackers_is_refused(tmp_path):
-    done = type_in("-m", *SIMULATED, "recording.tracker=wandb,trackio", cwd=tmp_path)
+    done = type_in("-m", *SIMULATED, "recording.tracker=wandb,tensorboard", cwd=tmp_path)
     assert done.status == 2
-    assert "recording.tracker=wandb,trackio: " in done.stderr
+    assert "recording.tracker=wandb,tensorboard: " in done.stderr
     assert not runs(tmp_path)
 
 
@@ -257,6 +258,7 @@ class TestWithTheRealLibraries:
         assert_same_as_records(name, the_run(tmp_path))
 
     @pytest.mark.multiproc
+    @TRACKIO
     def test_a_run_from_before_the_key_resumes_with_a_tracker(self, tmp_path):
         succeeds(*REAL, "checkpoint_every=30", cwd=tmp_path)
         run = RunFolder(the_run(tmp_path))
@@ -285,6 +287,7 @@ class TestWithTheRealLibraries:
         assert (run / "summary.json").stat().st_mtime_ns == written
         assert_same_as_records("tensorboard", run)
 
+    @TRACKIO
     def test_a_failed_copy_is_reported_and_made_later(self, tmp_path):
         (tmp_path / "trackio").mkdir()
         (tmp_path / "trackio/distsgd.lock").mkdir()  # trackio cannot write, and only warns
