@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import garbage
 import pytest
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, find, settings, strategies
 
 UNTIMED = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
 settings.register_profile("random", **UNTIMED, derandomize=False)  # --hypothesis-profile=random tries new examples
@@ -33,6 +33,7 @@ gc.set_threshold(20_000)
 
 def pytest_collection_finish() -> None:
     """Hide the imported modules and the collected tests from the garbage collector. They live until the end."""
+    find(strategies.none(), lambda _: True)  # at its first use, Hypothesis asks the collector about its own objects
     gc.freeze()
     atexit.register(gc.unfreeze)  # otherwise triton reports its objects as leaks
 

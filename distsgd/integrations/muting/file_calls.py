@@ -203,13 +203,27 @@ def _rename(files: PrivateFiles, call: Call, /, src: Any, dst: Any, **options: A
             call(src, dst, **options)
 
 
-class _Listing(Iterator[os.DirEntry[str]]):
+class _Entry:
+    """An entry of a listing, under the path that the script would see alone."""
+
+    def __init__(self, folder: str | os.PathLike[str], entry: os.DirEntry[str]) -> None:
+        self.path = os.path.join(folder, entry.name)  # noqa: PTH118 - this keeps a leading "./"
+        self._entry = entry
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._entry, name)
+
+    def __fspath__(self) -> str:
+        return self.path
+
+
+class _Listing(Iterator[_Entry]):
     """What `os.scandir` returns."""
 
-    def __init__(self, entries: list[os.DirEntry[str]]) -> None:
-        self._entries = iter(entries)
+    def __init__(self, folder: str | os.PathLike[str], entries: list[os.DirEntry[str]]) -> None:
+        self._entries = (_Entry(folder, each) for each in entries)
 
-    def __next__(self) -> os.DirEntry[str]:
+    def __next__(self) -> _Entry:
         return next(self._entries)
 
     def __enter__(self) -> "_Listing":
@@ -234,4 +248,4 @@ def _listdir(files: PrivateFiles, call: Call, /, path: Any = None) -> Any:
 
 def _scandir(files: PrivateFiles, call: Call, /, path: Any = None) -> Any:
     entries = _entries(files, path)
-    return call(path) if entries is None else _Listing(entries)
+    return call(path) if entries is None else _Listing(path or ".", entries)
