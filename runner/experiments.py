@@ -33,6 +33,7 @@ from distsgd.runner.version import full
 
 TableFormat = Annotated[Format | None, option("The output format.", "--format", default="terminal, or from --output")]
 Output = Annotated[Path | None, options.output_option("standard output")]
+_METRICS = "The metrics to show. top1_best is a run's best top1, and top1_last5 the mean of its last five."
 _VALUES = "top-1 or loss, epoch time, time split, bytes"
 _TARGET = "Show the time, bytes or steps to reach this top-1 (0 to 1), or this loss of text or a quadratic."
 _BY = "The settings that name a row. Any other that would mix runs is added."
@@ -88,7 +89,7 @@ def table(
     by: Annotated[str | None, option(_BY, metavar="KEY,...", default=options.BY)] = None,
     rows: Annotated[str | None, option("Make a grid with these settings down the side.", metavar="KEY,...")] = None,
     columns: Annotated[str | None, option("The setting across the top of the grid.", metavar="KEY")] = None,
-    values: Annotated[str | None, option("The metrics to show.", metavar="METRIC,...", default=_VALUES)] = None,
+    values: Annotated[str | None, option(_METRICS, metavar="METRIC,...", default=_VALUES)] = None,
     target: Annotated[float | None, option(_TARGET)] = None,
     sort: Annotated[str | None, option("Sort by these columns, lowest or best first.", metavar="COLUMN,...")] = None,
     mixed: Annotated[bool, option("Allow simulated and real runs, or several scales of a study.", "--mixed")] = False,

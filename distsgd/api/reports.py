@@ -80,6 +80,8 @@ def plot(
     line: Renamings = (),
     xlim: Limits = None,
     ylim: Limits = None,
+    xscale: str | None = None,
+    yscale: str | None = None,
     caption: bool | None = None,
     results_dir: str | os.PathLike[str] = "results",
 ) -> "Figure":
@@ -96,7 +98,8 @@ def plot(
     y = figures.y_for_target(runs, y, target)
     figure, _, problems = figures.draw(runs, x=x, y=y, by=_names(by), ends=ends, panels=_names(panels), target=target)
     options.say(*problems, left_out(runs))
-    finish(figure, Finish(inches, title, _renamings(line), xlim, ylim, size is None if caption is None else caption))
+    has_caption = size is None if caption is None else caption
+    finish(figure, Finish(inches, title, _renamings(line), xlim, ylim, has_caption, xscale, yscale))
     return figure
 
 

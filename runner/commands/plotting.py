@@ -16,6 +16,7 @@ from distsgd.runner.report.sizes import parse_size
 from distsgd.runner.report.unfinished import left_out
 
 Picture = StrEnum("Picture", ["png", "pdf", "svg"])
+Scale = StrEnum("Scale", ["log", "linear"])
 X = StrEnum("X", figures.X_AXES)  # type: ignore[misc]
 Y = StrEnum("Y", list(QUANTITIES))  # type: ignore[misc]
 _X = f"The x axis: {', '.join(X)}, or any other setting, such as lr, topology or sampling.alpha."
@@ -48,6 +49,8 @@ def plot(
     results_dir: options.ResultsDir = Path("results"),
     panels: Annotated[str | None, option(_PANELS, metavar="KEY,...")] = None,
     target: Annotated[float | None, option(_TARGET)] = None,
+    xscale: Annotated[Scale | None, option("The scale of the x axis.", default="chosen by the values")] = None,
+    yscale: Annotated[Scale | None, option("The scale of the y axis.", default="chosen by the values")] = None,
 ) -> None:
     """Plot learning curves, or results against any setting.
 
@@ -71,7 +74,8 @@ def plot(
     options.say(*problems, left_out(runs))
     stem = re.sub(r"[^\w=.,]+", "-", "-".join([(experiment or "all").strip("/"), *(where or ()), name]))
     path = output or results_dir / "figures" / f"{stem}.{picture or 'png'}"
-    changes = Finish(inches, title, line or (), x_limits, y_limits, size is None if caption is None else caption)
+    has_caption = size is None if caption is None else caption
+    changes = Finish(inches, title, line or (), x_limits, y_limits, has_caption, xscale, yscale)
     figures.save(figure, path, caption=finish(figure, changes))
     typer.echo(path)
 

@@ -184,16 +184,22 @@ def _with_evaluations(runs: Sequence[Run]) -> tuple[list[tuple[Run, list[Row]]],
     trained, problems = [], []
     for run in runs:
         if run.summary is not None and not run.timing_only:
-            rows, problem = _complete_evaluations(run)
-            rows = [without_scores(row) if has_diverged(row) else row for row in rows]
-            for row in rows:
-                row |= own_scores(row, run.values)
-                row["error"] = None if row["top1"] is None else 1 - row["top1"]
+            rows, problem = scored_evaluations(run)
             trained.append((run, rows))
             problems += [problem] if problem else []
     if not any(rows for _, rows in trained):
         raise LookupError("no finished run has an evaluation; `experiments list` shows the runs")
     return trained, problems
+
+
+def scored_evaluations(run: Run) -> tuple[list[Row], str | None]:
+    """Return a finished run's evaluations with the scores of its evaluated model, and what is wrong with the file."""
+    rows, problem = _complete_evaluations(run)
+    rows = [without_scores(row) if has_diverged(row) else row for row in rows]
+    for row in rows:
+        row |= own_scores(row, run.values)
+        row["error"] = None if row["top1"] is None else 1 - row["top1"]
+    return rows, problem
 
 
 def _complete_evaluations(run: Run) -> tuple[list[Row], str | None]:

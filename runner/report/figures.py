@@ -15,12 +15,13 @@ from distsgd.runner.report.labels import Theme
 from distsgd.runner.report.learning_curves import draw_curves
 from distsgd.runner.report.looks import STYLE
 from distsgd.runner.report.marks import Mark
+from distsgd.runner.report.over_a_run import notes_on
 from distsgd.runner.report.quantities import TIMINGS, Y_AXES, has_curve, quantity_of
 from distsgd.runner.report.sheets import sheet_of
 from distsgd.runner.report.trade import SO_FAR, draw_fronts
 from distsgd.runner.report.unfinished import left_out
 from distsgd.runner.runs.files import write_output
-from distsgd.runner.runs.metrics import TO_A_TARGET
+from distsgd.runner.runs.metrics import TO_A_TARGET, over_a_run
 from distsgd.runner.runs.order import unknown_name
 from distsgd.runner.runs.run import Run
 
@@ -69,7 +70,7 @@ def draw(
         if not frames.differs(plain, "whole", ["method", "nodes", "settings"], null_counts=True):
             frame = plain.drop(columns="whole")
     problems: list[str] = []
-    notes = []
+    frame, notes = frames.with_values_over_runs(frame, [y]), notes_on([y])
     if target is not None and y in TO_A_TARGET:
         frame, problems = frames.with_spent_to(frame, target)
         notes.append(tables.target_sentence(target, frames.judged_by(records(frame))))
@@ -115,7 +116,7 @@ def y_for_target(runs: Sequence[Run], y: str | None, target: float | None) -> st
 
 def check_axes(x: str | None, y: str | None) -> None:
     """Refuse a pair of axes that cannot be drawn."""
-    if y is not None and y not in Y_AXES:
+    if y is not None and over_a_run(y)[0] not in Y_AXES:
         raise unknown_name("--y", y, Y_AXES)
     require(x != "staleness" or y is None, "--y", y, "--x staleness draws a histogram", "leave --y out")
     require(y != "time_split" or x in (None, "nodes", *SO_FAR), "--y", y, "has bars against nodes", "leave --x out")

@@ -1,4 +1,4 @@
-"""Adjust a figure for a paper: its size, title, axis limits and legend."""
+"""Adjust a figure for a paper: its size, title, axes and legend."""
 
 import copy
 import math
@@ -6,17 +6,21 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 import matplotlib as mpl
+from matplotlib.axes import Axes
 from matplotlib.figure import Figure
+from matplotlib.ticker import EngFormatter, LogLocator, MaxNLocator
 
-from distsgd.runner.errors import ConfigError
+from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.report.fitting import fit_labels, fit_width
 from distsgd.runner.report.looks import STYLE, Wording, add_legend, fill_title, labelled, lacking_height, wording_of
 from distsgd.runner.report.marks import PUBLISHED
 from distsgd.runner.report.naming import as_read, check_math, for_a_figure
+from distsgd.runner.report.setting_axes import OF_NAMES
 from distsgd.runner.runs.order import unknown_name
 
 _LEAST_WIDTH_INCHES = 2.0  # for a y axis, a panel and a legend
 _TITLE_LINE_INCHES = 0.2
+_PLAIN_TICKS_WITHIN = 100  # a logarithmic axis of a smaller ratio has too few powers of ten
 
 
 @dataclass(frozen=True)
@@ -29,6 +33,8 @@ class Finish:
     x: tuple[float | None, float | None] | None = None
     y: tuple[float | None, float | None] | None = None
     has_caption: bool = True
+    xscale: str | None = None  # log or linear
+    yscale: str | None = None
 
 
 @mpl.rc_context(STYLE)
@@ -46,6 +52,10 @@ def finish(figure: Figure, wanted: Finish) -> str:
         figure.suptitle(fill_title(figure, title), fontsize=11, fontweight="bold", x=0.01, ha="left")
     if wanted.x and len({axis.get_xlabel() for axis in figure.axes}) > 1:
         raise ConfigError("--xlim", ..., "the panels have several x axes", "choose one with --x epoch or --x time")
+    for name, scale in (("x", wanted.xscale), ("y", wanted.yscale)):
+        require(scale in (None, "log", "linear"), f"--{name}scale", scale, "must be log or linear")
+        if scale:
+            _rescale(figure.axes, name, scale)
     for axis in figure.axes:
         for name, scale, limits in (("xlim", axis.get_xscale(), wanted.x), ("ylim", axis.get_yscale(), wanted.y)):
             if limits and scale == "log" and any(end is not None and end <= 0 for end in limits):
@@ -63,6 +73,25 @@ def finish(figure: Figure, wanted: Finish) -> str:
     if wanted.size:
         fit_labels(figure)
     return caption
+
+
+def _rescale(panels: Sequence[Axes], name: str, scale: str) -> None:
+    """Give the x or y axes this scale, with ticks and limits that suit it. A logarithmic one leaves out zeros."""
+    for panel in [each for each in panels if getattr(each, f"get_{name}scale")() != scale]:
+        axis, option = getattr(panel, f"{name}axis"), f"--{name}scale"
+        require(axis.get_gid() != OF_NAMES, option, scale, "this axis has names, not numbers", "leave it out")
+        has_positive = any(getattr(each.dataLim, f"interval{name}")[1] > 0 for each in panels)
+        require(has_positive or scale == "linear", option, scale, "no value on this axis is positive", "leave it out")
+        formatter = axis.get_major_formatter()
+        getattr(panel, f"set_{name}scale")(scale, **({"nonpositive": "mask"} if scale == "log" else {}))
+        panel.autoscale(axis=name)
+        low, high = sorted(axis.get_view_interval())
+        if scale == "log" and high < _PLAIN_TICKS_WITHIN * low:
+            axis.set_major_locator(LogLocator(subs=(1, 2, 5)) if high > 5 * low else MaxNLocator(5))
+            axis.set_major_formatter("{x:,g}")
+            axis.set_minor_formatter("")
+        if isinstance(formatter, EngFormatter):  # it has the unit
+            axis.set_major_formatter(formatter)
 
 
 @mpl.rc_context(STYLE)

@@ -18,6 +18,7 @@ from distsgd.runner.report.derived import (
     tell_apart,
     with_scaling,
 )
+from distsgd.runner.report.over_a_run import value_of
 from distsgd.runner.report.unfinished import StandIn, completed, stand_in
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.finding import configured_values
@@ -26,6 +27,7 @@ from distsgd.runner.runs.metrics import (
     TO_A_TARGET,
     has_optimum,
     late_share,
+    over_a_run,
     score_key,
     whose_score,
     why_missing,
@@ -158,6 +160,17 @@ def with_spent_to(frame: Frame, target: Target) -> tuple[Frame, list[str]]:
             row |= spent
             problems += [problem] if problem else []
     return frame_of(rows).set_axis(frame.index), problems
+
+
+def with_values_over_runs(frame: Frame, keys: Iterable[str]) -> Frame:
+    """Add those of `keys` that sum up each run's evaluations, such as `top1_best`."""
+    for key in (key for key in keys if key not in frame and over_a_run(key)[0] != key):
+        frame = frame_of([row | {key: value_of(row["run"], key)} for row in records(frame)]).set_axis(frame.index)
+        if all(value is None for value in frame[key]):
+            name = over_a_run(key)[0]
+            remedy = why_missing(name) or "use a value that has a curve, as in top1_best or loss_last5"
+            raise ConfigError(key, ..., f"no evaluation of these runs has recorded {name}", remedy)
+    return frame
 
 
 def check_target(target: float, frame: Frame) -> None:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 
 from distsgd.runner.report import frames
 from distsgd.runner.report.derived import Frame, records
-from distsgd.runner.runs.metrics import EVALUATED, LOSSES, METRICS, Metric, metric_of
+from distsgd.runner.runs.metrics import EVALUATED, LOSSES, METRICS, Metric, metric_of, over_a_run
 
 _DECADES = 100  # losses that differ by this factor get a logarithmic axis
 
@@ -45,7 +45,7 @@ Y_AXES = (*QUANTITIES, *(key for key in METRICS if key not in QUANTITIES))
 
 def has_curve(y: str) -> bool:
     """Return whether each evaluation records it. Anything else has one value per run."""
-    return y.startswith(("top1", "top5", "error", *LOSSES))
+    return over_a_run(y)[0] == y and y.startswith(("top1", "top5", "error", *LOSSES))
 
 
 def quantity_of(y: str, frame: Frame) -> Quantity:

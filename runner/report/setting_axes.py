@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
 _MOST_TICKS = 9  # with more values, not each gets its own tick
+OF_NAMES = "names"  # marks an axis that has no scale
 _DOUBLING = ("nodes", "workers")
 
 
@@ -51,6 +52,7 @@ class SettingAxis:
             slant: dict[str, Any] = {"rotation": 30, "ha": "right"} if sum(map(len, texts)) > 30 else {}
             axis.set_xticks(range(len(values)), texts, **slant)
             axis.set_xlim(-0.5, len(values) - 0.5)
+            axis.xaxis.set_gid(OF_NAMES)
             axis.grid(visible=False, axis="x")
             return
         positive = [value for value in values if value > 0]

@@ -12,6 +12,7 @@ from distsgd.runner.report.best import with_best
 from distsgd.runner.report.cautions import cautions
 from distsgd.runner.report.derived import TUNED, Frame, frame_of, records, said_once, share_settings
 from distsgd.runner.report.formats import Cell, Column, Table
+from distsgd.runner.report.over_a_run import notes_on
 from distsgd.runner.report.provenance import with_provenance
 from distsgd.runner.report.spreading import once_each, spread, spread_note
 from distsgd.runner.report.unfinished import reason_of, status_of, why
@@ -103,7 +104,7 @@ def _local_time(run: Run) -> str | None:
 def comparison(frame: Frame, by: Sequence[str] | None = None, values: Sequence[str] | None = None) -> Table:
     """Return mean ± std over seeds, with one row per method and differing setting. The settings `by` come first."""
     frames.check_keys("--by", by, frame)
-    values = _checked_values(frame, values, most=None)
+    frame, values = _checked_values(frame, values, most=None)
     frame, keys = (said_once(frame, by), by) if by else frames.default_keys(frame)
     frame, keys = kept_apart(frame, keys, values)
     means = records(frames.fold(frame, keys, values))
@@ -133,7 +134,8 @@ def pivot(frame: Frame, rows: str, columns: str, values: Sequence[str] | None = 
     frames.check_keys("--rows", asked, frame)
     frames.check_keys("--columns", [columns], frame)
     require(columns not in asked, "--columns", columns, "is also in --rows", "name two different settings")
-    if not (values := _checked_values(frame, values, most=1)):
+    frame, values = _checked_values(frame, values, most=1)
+    if not values:
         return comparison(frame, [*asked, columns])
     frame = said_once(frame, [*asked, columns])
     repeated = [columns] if {*METHOD_KEYS} & {*asked} else [*asked, columns]  # a method's own row is shown once
@@ -177,12 +179,13 @@ def without_runs() -> Table:
     return Table("", [], [], basic=BASIC)
 
 
-def _checked_values(frame: Frame, values: Sequence[str] | None, most: int | None) -> Sequence[str]:
-    """Return the values to show: those asked for, or the `most` usual ones. There are none if no run has finished."""
+def _checked_values(frame: Frame, values: Sequence[str] | None, most: int | None) -> tuple[Frame, Sequence[str]]:
+    """Return the frame and the values to show: those asked for, or the `most` usual ones, if a run has finished."""
     if not any(map(frames.has_finished, records(frame))):
-        return []
+        return frame, []
+    frame = frames.with_values_over_runs(frame, values or ())
     frames.check_values("--values", values, frame)
-    return values or _default_values(frame)[:most]
+    return frame, values or _default_values(frame)[:most]
 
 
 def _grid_cell(mean: Row, value: str, runs: Sequence[Row]) -> Cell:
@@ -262,7 +265,7 @@ def _notes(frame: Frame, keys: Sequence[str], values: Sequence[str], cells: list
     notes = followers(frame, keys) + _missed_note(frame, keys, values)
     runs = [*filter(frames.has_finished, records(once_each(frame)))]
     frame = frame_of(runs, frame.columns)
-    notes += cautions(runs)
+    notes += cautions(runs) + notes_on(values)
     notes += frames.diverged_note(frame)
     notes += frames.stopped_note(frame)
     for value in values:

@@ -1,6 +1,7 @@
 """The values that runs measure, with their headers, units and number formats."""
 
 import math
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Literal
@@ -82,7 +83,7 @@ NOT_IN_ALL_RUNS = {
 LOSSES = ("loss", "train_loss", "perplexity", "bits_per_byte", "distance_to_optimum", "consensus_distance")
 """The beginnings of the keys whose values fall as a run learns."""
 _HIGHER_IS_BETTER = ("top1", "top5", "samples_per", "images_per", "tokens_per", "tflops", "mfu", "speedup", "scaling")
-_LOWER_IS_BETTER = (*LOSSES, *TO_A_TARGET, "epoch_time_s", "training_time_s", "iteration_time_s", "bytes_sent")
+_LOWER_IS_BETTER = (*LOSSES, "error", *TO_A_TARGET, "epoch_time_s", "training_time_s", "iteration_time_s", "bytes_sent")
 SCORES = (
     *("top1_mean_model", "top1_workers_mean", "top1_workers_std", "top1_centre", "loss_mean_model"),
     *("consensus_distance", "consensus_distance_max", "loss_workers_mean"),
@@ -149,7 +150,21 @@ def score_written(judged_by: str | None, value: float, places: int = 2) -> str:
 
 def metric_of(key: str) -> Metric:
     """Look up a metric. A value that an algorithm adds to its summary is shown as a plain number."""
+    name, count = over_a_run(key)
+    if name != key:
+        title, bracket, unit = metric_of(name).header.partition(" (")
+        return Metric(f"{title}, {f'last {count}' if count else 'best'}{bracket}{unit}", metric_of(name).kind)
     return METRICS.get(key) or Metric(key.replace("_", " "), "number")
+
+
+def over_a_run(key: str) -> tuple[str, int | None]:
+    """Return the value that a key sums up, and over how many of the last evaluations. The best has no such count.
+
+    >>> over_a_run("top1_last5"), over_a_run("train_loss_best"), over_a_run("top1")
+    (('top1', 5), ('train_loss', None), ('top1', None))
+    """
+    match = re.fullmatch(r"(.+)_(?:best|last([1-9]\d*))", key)
+    return (match[1], int(match[2]) if match[2] else None) if match else (key, None)
 
 
 def header_of(setting: str) -> str:
