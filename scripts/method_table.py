@@ -253,7 +253,7 @@ def number(value: float) -> str:
 def paper(option: str, docstring: str) -> str:
     """Return the authors and year from the YAML file's first line, and the arXiv number from the docstring."""
     head = (conf_dir() / "algorithm" / f"{option}.yaml").read_text().split("\n", 1)[0]
-    who = re.search(r"([A-Z][a-z]+(?:, [A-Z][a-z]+)*(?: & [A-Z][a-z]+)?(?: et al\.)?) (\d{4})", head)
+    who = re.search(r"([A-Z][A-Za-z]*[a-z](?:, [A-Z][a-z]+)*(?: & [A-Z][a-z]+)?(?: et al\.)?) (\d{4})", head)
     if who is None:
         numbers = re.findall(r"arXiv:\d{4}\.\d{4,5}", docstring)
         return ", ".join(dict.fromkeys(numbers))
