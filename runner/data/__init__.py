@@ -1,4 +1,8 @@
-"""Datasets, and the order in which workers see their samples. Importing this package does not import torch."""
+"""Datasets, and the order in which workers see their samples. Importing this package does not import torch.
+
+Loaders crop images as bytes (`cropping.py`), and pass them on through a file in memory (`handover.py`). A GPU gets each
+image's random box, and scales and flips it (`boxes.py`), because whole images would be twice as many bytes.
+"""
 
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any

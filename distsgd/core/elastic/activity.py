@@ -8,7 +8,7 @@ from typing import Any
 
 
 class Stage(IntEnum):
-    """One life passes through these in order, and may skip some. DESIGN.md draws them."""
+    """One life passes through these in order, and may skip some. The package's docstring draws them."""
 
     WAITING = 0  # for others to begin with, or to be admitted
     FOLLOWING = 1  # it replays the rounds of the members, who train on
