@@ -1,6 +1,31 @@
 """`model=pretrained`: a causal language model or an image classifier of transformers or timm, with or without LoRA.
 
 LoRA is from Hu et al., ICLR 2022, arXiv:2106.09685. `configuration/fine_tuning.py` fetches the model before the launch.
+
+The model decides:
+
+- Its tokenizer encodes each text, and adds its begin token and a token at which the model stops. Token files must come
+  from the same tokenizer.
+- The training loss includes its own terms, such as the balance of its experts. A user's class must add them to the
+  result of `self.loss_function`, or it is refused. The held-out loss is the cross-entropy alone.
+- A language model's vision part stays frozen. If transformers has a text-only class, only that is loaded and saved.
+- Images get its size, normalisation and RGB channels. A classifier gets a new head, unless it has one output per class.
+  The folders' names become its labels; if it already has these labels, their order stays.
+
+LoRA adapts linear layers and ungrouped convolutions, with an alpha of twice the rank. A language model's frozen
+matrices stay in 16 bits if its files have them so, unless it uses one outside of its layer, as Mamba does.
+
+The run's folder model/ holds:
+
+- Only the adapters, for a language model with LoRA. They train further if `model.name` is that folder.
+- The whole model with merged adapters, for a classifier or a user's function, because other weights may have changed.
+- A chat model that stops at the token which ends the template's answers. If the original does not, that token is added
+  to generation_config.json. LoRA then also trains the embeddings of the template's special tokens, and is merged.
+
+A model that `from_pretrained` could not rebuild, such as a user's subclass, is saved as model.safetensors instead.
+
+Custom code from the hub never runs. Prompt tuning, and models that see their whole prompt at once, are refused. The
+run's identity includes `model.revision`: the hub's commit, or a hash of the folder's files.
 """
 
 import contextlib

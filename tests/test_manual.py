@@ -15,6 +15,7 @@ ROOT = Path(__file__).parent.parent
 DETAILS = [page for page in sorted(ROOT.glob("results/*/*.md")) if "[The manual](" in page.read_text()]
 PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").glob("*.md")), *DETAILS]
 README, EXTENDING = (ROOT / "README.md").read_text(), (ROOT / "docs/extending.md").read_text()
+TUTORIAL = (ROOT / "docs/tutorial.md").read_text()
 
 
 def blocks(language: str, text: str) -> list[str]:
@@ -54,9 +55,9 @@ def test_the_example_algorithm_runs_from_outside_the_checkout(named: bool, tmp_p
 
 @pytest.mark.multiproc
 def test_the_gossip_example_runs_beside_built_in_methods(tmp_path: Path) -> None:
-    [code] = [block for block in blocks("python", EXTENDING) if "class LazyGossip" in block]
+    [code] = [block for block in blocks("python", TUTORIAL) if "class LazyGossip" in block]
     (tmp_path / "lazy_gossip.py").write_text(code)
-    [typed] = re.findall(r"run-experiment (.*lazy_gossip:.*)", EXTENDING)
+    [typed] = re.findall(r"run-experiment (.*lazy_gossip:.*)", TUTORIAL)
     alike = "algorithm=lazy_gossip:LazyGossip algorithm.part=1", "algorithm=dpsgd algorithm.order=adapt_then_combine"
     for words in (typed, *(re.sub(r"algorithm=\S+", method, typed) for method in alike)):
         done = type_in(*words.split(), "gpus_per_node=1", "epochs=1", cwd=tmp_path)
@@ -82,10 +83,11 @@ def test_the_other_examples_run_together(tmp_path: Path) -> None:
 @pytest.mark.multiproc
 def test_a_late_mean_a_compression_and_a_method_in_place_run_as_they_are_typed(tmp_path: Path) -> None:
     files = {file[1]: code for code in blocks("python", EXTENDING) if (file := re.match(r'"""(\w+\.py)"""', code))}
+    files["outer_sgd.py"] = (ROOT / "docs/examples/outer_sgd.py").read_text()
     for name in ("late_layer.LateLayer", "half.Half", "outer_sgd.OuterSGD"):
         (tmp_path / name).mkdir()
         (tmp_path / name / f"{name.partition('.')[0]}.py").write_text(files[f"{name.partition('.')[0]}.py"])
-        [typed] = re.findall(rf"`(run-experiment .*{name.replace('.', ':')}.*?)`", EXTENDING)
+        [typed] = re.findall(rf"run-experiment .*{name.replace('.', ':')}[^`\n]*", EXTENDING + files["outer_sgd.py"])
         assert summary(typed, tmp_path / name, epochs=2)["top1_mean_model"] > 0.3
 
 

@@ -1,6 +1,7 @@
 # AdamW for pretrained models, with small steps. Weight decay applies to matrices, but not to gains and biases.
 _target_: distsgd.runner.layered.AdamW
-lr: null                   # null: one that suits model=pretrained and model.lora; see docs/data.md
+lr: null                   # null: 5e-5 for a language model, or 5e-4 with LoRA;
+                           # 2e-4 for an image classifier, or 1e-3 with LoRA or BatchNorm
 reference_lr: null
 betas: [0.9, 0.999]
 eps: 1.0e-08

@@ -1,4 +1,13 @@
-"""Turns `precision` into a list of speed-ups, and explains them. The machine that does this needs no GPU."""
+"""Turns `precision` into a list of speed-ups, and explains them. The machine that does this needs no GPU.
+
+- torch.compile is used from 10^17 FLOP per GPU, about 13 minutes on an A100. It needs a C compiler. Models with
+  dropout, and simulated or emulated runs, are not compiled.
+- Small simulated models get no autocast or channels_last from `auto`, so that their layers can be stacked.
+- A user's model gets autocast and channels_last only if a first test with them works.
+- GPUs without bfloat16, such as V100 and T4, compute in float32.
+- `problem.compile`, `problem.autocast`, `problem.channels_last` and `dataset.reader` each switch one speed-up on the
+  command line. Turning one off with false or null keeps the run's identity. A preset must set `precision` instead.
+"""
 
 import json
 from typing import TYPE_CHECKING

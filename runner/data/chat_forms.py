@@ -1,4 +1,14 @@
-"""Turn a record of any usual form into a chat: messages, ShareGPT, prompt and completion, or Alpaca's fields."""
+"""Turn a record of any usual form into a chat: messages, ShareGPT, prompt and completion, or Alpaca's fields.
+
+The case of keys does not matter, and each record may have a `system` prompt.
+
+- `messages` is a list of `role` and `content`. `tools` and `tool_calls` reach the template. An answer with `"weight":
+  0` is not trained.
+- ShareGPT's `conversations` is a list of `from` and `value`.
+- `prompt` and `completion` are texts or lists of messages. Only the completion is trained. `question` and `answer` work
+  too. Without a template, the completion follows its prompt directly.
+- Alpaca has `instruction`, `output`, and optionally `input`, which follows the instruction after an empty line.
+"""
 
 import ast
 import contextlib

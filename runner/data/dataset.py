@@ -35,7 +35,13 @@ class Batches(Protocol):
 
 
 class Dataset(Protocol):
-    """A training set and a test set of labelled images or of text. A text dataset sets `judged_by = "loss"`."""
+    """A training set and a test set of labelled images or of text. A text dataset sets `judged_by = "loss"`.
+
+    A label of -100 is neither trained nor scored. Name the files in a setting, which makes them part of a run's
+    identity, or add a method `fingerprint()` that returns a hash. Otherwise each command hashes all samples, and
+    refuses more than 2 GB. A class that augments its training samples needs a method `without_augmentation()`, which
+    returns a copy that does not. Validation and the training loss use that copy.
+    """
 
     @property
     def shape(self) -> tuple[int, ...]:

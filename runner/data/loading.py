@@ -1,4 +1,8 @@
-"""Read and prefetch batches of images in loader processes."""
+"""Read and prefetch batches of images in loader processes.
+
+Loaders need no /dev/shm, and their start-up is not training time. Crops and flips depend only on the seed, the epoch
+and the image's index. The readers of `dataset.reader` differ by at most 2 of 255 levels.
+"""
 
 import multiprocessing
 import os

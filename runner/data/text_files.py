@@ -1,4 +1,12 @@
-"""Decide from their names which files are for training, which are held out, and which are ignored."""
+"""Decide from their names which files are for training, which are held out, and which are ignored.
+
+Whole words in the names of files and folders count, as in valid.txt, wiki.test.raw or val/part-0.bin. Validation files
+have val, valid, validation, dev or eval. `dataset.by_name=false` turns these rules off.
+
+READMEs, licences, metadata and unused test files are ignored, and so are scripts, unless they make up most of the text.
+An input.txt beside train.txt and val.txt is ignored if it is at least as large as train.txt, because it probably
+contains both. Other files beside token files are ignored.
+"""
 
 import glob
 import os

@@ -1,4 +1,9 @@
-"""Archives of finished runs. Reports read runs/sgp/virtual.tar.xz as if it were the folder runs/sgp/virtual."""
+"""Archives of finished runs. Reports read runs/sgp/virtual.tar.xz as if it were the folder runs/sgp/virtual.
+
+An archive holds each run's configuration, typed settings, versions, summary and evaluations, and the user's code. It
+leaves out models, logs, and the host, folder, command line and variables in environment.json. An existing archive keeps
+its runs. If one of them was made again, the earlier attempt moves to .earlier/ in the archive.
+"""
 
 import contextlib
 import errno

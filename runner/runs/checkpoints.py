@@ -4,6 +4,13 @@ checkpoints/step-00000120/rank-00000.pt ...   one file per process, with only te
 checkpoints/step-00000120/complete.json       written last
 
 A tensor that several processes have is only in the first one's file: see shared_tensors.py.
+
+Files are loaded with `weights_only=True`. One that is damaged, or of another run, is refused.
+
+Resuming discards the metrics that were logged after the checkpoint, and the pause is not training time. With more than
+two processes, `checkpoint_every` makes DDP sum the first gradients after each of its checkpoints in another order. A
+run goes on if it cannot write a checkpoint of `checkpoint_every_s`. A finished run deletes its checkpoints, unless it
+has `checkpoint_every` or `launcher.rendezvous`, or could not save its model.
 """
 
 import os

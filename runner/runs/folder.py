@@ -5,6 +5,13 @@ rank-00000.jsonl ..., evaluations.jsonl        appended row by row, one writer p
 log/           each rank's output, and the traceback of a failure
 state.json     {"status": queued | running | finished | failed | interrupted, "reason", "updated"}
 summary.json   appears by rename when, and only when, the run is finished
+
+A row of rank-*.jsonl has clock, time_s, worker, step, epoch, samples, loss, lr (of the next step), compute_s, wait_s,
+data_s and bytes_sent. Simulated workers share one file. These files may be deleted once the run has finished.
+
+attempts.json lists the run's starts, with the pid of rank 0. When a run starts from scratch again, the old attempt
+moves to .earlier/. Its command makes a run again if summary.json, config.yaml or evaluations.jsonl is missing, cut or
+of another run.
 """
 
 import json

@@ -1,4 +1,8 @@
-"""Images or tokens per second, in all and per GPU, and the share of the GPUs' peak that a run uses (MFU)."""
+"""Images or tokens per second, in all and per GPU, and the share of the GPUs' peak that a run uses (MFU).
+
+`tflops_per_gpu` counts matrix products, convolutions and attention, and a backward pass as two forward passes. `mfu` is
+that as a fraction of the GPU's 16-bit peak.
+"""
 
 import re
 

@@ -2,6 +2,10 @@
 
 These classes set environment variables, so only the process of `tracker_process.py` creates them. They stay offline
 unless the user's own variables, such as WANDB_MODE, ask for a server.
+
+The project is called distsgd, or after the experiment, unless a variable such as WANDB_PROJECT names another. A resumed
+run replaces its curves. It appears as a second run if they were uploaded, or if Trackio writes to a network disk.
+Repeating a command with a tracker adds it to the finished runs, except on SLURM.
 """
 
 import os

@@ -1,4 +1,17 @@
-"""Read a graph from a file. Its content tells its format, so its name may end in anything."""
+"""Read a graph from a file. Its content tells its format, so its name may end in anything.
+
+- Edges have two nodes and an optional weight per line. The first line may be a header, or the number of nodes. Under a
+  header, the weights come only from a column called weight, edge_weight, w or value. Each value of a column round, step
+  or time gives one graph, and these take turns.
+- Matrices are text or CSV, with or without a header and an index. Several stand one below the other.
+- Arrays come from numpy.save and savez, torch.save or JSON, and with scipy from save_npz and Matrix Market. Pickles of
+  other objects are refused.
+- NetworkX's files are edge lists, adjacency lists, GraphML, GML, GEXF, Pajek or JSON.
+
+Text may have comments after #, and fractions such as 1/3. Spaces, tabs, commas or semicolons separate the values.
+Weights may be rounded to three digits or more, or to 16 bits. Rows with two readings need `topology.form`: edges,
+neighbours or matrix.
+"""
 
 import ast
 import contextlib
