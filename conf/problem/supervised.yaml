@@ -1,6 +1,7 @@
-# Train the model on the dataset with the cross-entropy loss. These keys set how gradients are computed.
+# Train the model on the dataset. These keys set how gradients are computed.
 # On GPUs, `precision` switches on autocast, channels_last and compile, unless you type the key on the command line.
 kind: supervised
+loss: null                 # null: the cross-entropy; mine:squared: your function of (outputs, targets), a mean over samples
 dtype: float32             # float32 | float64 (exactness tests)
 autocast: null             # null | bfloat16: mixed precision in the forward pass
 channels_last: false       # memory format of convolution weights and images

@@ -74,6 +74,7 @@ def _counts(config: Config) -> "NDArray[Any]":
 
     from distsgd.runner import data
     from distsgd.runner.configuration.samplers import sampler_of
+    from distsgd.runner.data.splits import as_classes
 
     require(not (config.timing_only or config.is_analytic), "problem", config.choices["problem"], "has no samples")
     labels = data.prepare(config.dataset).train_labels
@@ -81,6 +82,7 @@ def _counts(config: Config) -> "NDArray[Any]":
     problem = "gives no worker samples of its own"
     require(shards is not None, "sampling", chosen(config, "sampling"), problem, "try sampling=dirichlet")
     assert shards is not None
+    labels = as_classes(labels)
     classes = int(labels.max()) + 1
     is_small = classes * len(shards) <= MOST_CELLS
     require(is_small, "dataset", chosen(config, "dataset"), f"has {classes:,} classes or documents, too many to draw")

@@ -1,6 +1,8 @@
 """The check before a launch: real samples go through the model, its loss and a backward pass."""
 
+import json
 from contextlib import ExitStack, closing
+from dataclasses import replace
 
 import torch
 from torch import Tensor
@@ -8,7 +10,7 @@ from torch import Tensor
 from distsgd.runner.configuration import data_fingerprint, fine_tuning, speedups
 from distsgd.runner.configuration.launcher_rules import Rules, choice_of
 from distsgd.runner.data.arrays import check_range
-from distsgd.runner.data.dataset import Dataset, InMemory
+from distsgd.runner.data.dataset import Dataset, InMemory, has_targets
 from distsgd.runner.data.files import note, reads_few
 from distsgd.runner.data.fingerprint import of_tensors
 from distsgd.runner.data.scored import Listed
@@ -31,6 +33,11 @@ def check(config: Config, dataset: Dataset, launcher: Rules, steps: int) -> None
         if has_own_dataset(config):
             data_fingerprint.of_content_of(dataset, config)  # first, because drawing a batch may change a user's class
         examples = _examples(dataset, setting, has_own_dataset(config))
+    if (loss := config.problem.loss) is not None:
+        require(isinstance(loss, dict), "problem.loss", loss, "must name a function", "write it like mine:squared")
+        smoothing, remedy = config.problem.label_smoothing, "leave it out, and smooth the labels in your loss"
+        require(not smoothing, "problem.label_smoothing", smoothing, "is for the built-in cross-entropy", remedy)
+        examples = replace(examples, loss=json.dumps(loss))
     if config.fine_tunes:
         model = fine_tuning.fetch(config, dataset)
     if config.dry_run and model.get("weights") and model["_target_"].startswith("torchvision."):
@@ -55,10 +62,11 @@ def _examples(dataset: Dataset, setting: tuple[str, str], is_own: bool) -> Examp
         raise ConfigError(*setting, problem, "remove them from the training set, or the score would be too high")
     if is_own and len(dataset.shape) > 1:
         _check_labels(dataset.train_labels, dataset.classes, "training")
+    two = torch.tensor([0, _unlike_first(dataset)])
     ready = dataset.to("cpu", torch.float32)
     with kept_generators(), ExitStack() as undo:
         undo.callback(reads_few.reset, reads_few.set(True))
-        with closing(ready.batches(Listed([torch.tensor([0, dataset.train_size - 1])]), 0, 0)) as batches:
+        with closing(ready.batches(Listed([two]), 0, 0)) as batches:
             inputs, labels = batches(0)
         test_inputs, test_labels = next(iter(ready.test_batches(1)))
     for part, samples, wanted in (("training", inputs, labels), ("test", test_inputs, test_labels)):
@@ -69,15 +77,26 @@ def _examples(dataset: Dataset, setting: tuple[str, str], is_own: bool) -> Examp
     if isinstance(dataset, InMemory) and dataset.may_hold_tokens:
         rows = dataset.as_tokens()
         tokens = (
-            rows.train_batch(torch.tensor([0, dataset.train_size - 1]), seed=0, epoch=0)[0],
+            rows.train_batch(two, seed=0, epoch=0)[0],
             rows.test_batch(slice(1))[0],
         )
     key = of_tensors(*train, *test, *(tokens or ()))
     return Examples(key, tuple(dataset.shape), dataset.classes, isinstance(dataset, InMemory), train, test, tokens)
 
 
+def _unlike_first(dataset: Dataset) -> int:
+    """Return the last sample, or the one whose target is farthest from the first: equal ones could hide a mistake."""
+    if not has_targets(dataset):
+        return dataset.train_size - 1
+    targets = dataset.train_labels.reshape(dataset.train_size, -1)
+    return int((targets - targets[0]).abs().sum(1).argmax())
+
+
 def _check_labels(labels: Tensor, classes: int, part: str) -> None:
-    check_range(labels[labels != IGNORED], classes, part)
+    if labels.is_floating_point():
+        require(labels.isfinite().all(), "dataset", ..., f"a {part} target is NaN or infinite", "drop the sample")
+    else:
+        check_range(labels[labels != IGNORED], classes, part)
 
 
 def _record_corrections(config: Config, trial: Trial, dataset: Dataset) -> None:

@@ -183,8 +183,8 @@ def steps_of(config: Config) -> int:
 
 
 def classes_of(config: Config) -> int | None:
-    """Return the number of classes of a run's data, or the size of its vocabulary."""
-    return None if config.is_analytic else int(_dataset(config).classes)
+    """Return the number of classes of a run's data, or the size of its vocabulary, if its loss is the cross-entropy."""
+    return None if config.is_analytic or config.problem.loss else int(_dataset(config).classes)
 
 
 def _dataset(config: Config) -> "Dataset":
@@ -209,7 +209,9 @@ def _resolve_batches(config: Config, dataset: "Dataset | None") -> int:
         return make.iterations_per_epoch(config)
     if config.batch_size % (parts := config.problem.accumulate):
         raise ConfigError("problem.accumulate", parts, f"batch_size={config.batch_size} does not divide by {parts}")
-    if config.is_analytic:
+    from distsgd.runner.data.dataset import has_targets
+
+    if config.is_analytic or has_targets(dataset):
         config["judged_by"] = "loss"
     elif getattr(dataset, "judged_by", "top1") == "loss":
         config["judged_by"] = "loss"

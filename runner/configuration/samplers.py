@@ -14,7 +14,7 @@ from distsgd.runner.data.clients import Clients
 from distsgd.runner.data.fingerprint import of_tensors
 from distsgd.runner.data.sampling import OwnShards, Sampler
 from distsgd.runner.data.scored import Renumbered
-from distsgd.runner.data.splits import WorkerShards, checked_shards
+from distsgd.runner.data.splits import WorkerShards, as_classes, checked_shards
 from distsgd.runner.errors import require
 from distsgd.runner.problems.randomness import generator, kept_generators, seed_generators
 from distsgd.runner.problems.users_errors import refusing
@@ -24,6 +24,8 @@ from distsgd.runner.settings.schema import Config
 
 def sampler_of(config: Config, labels: Tensor, kept: Tensor | None = None) -> Sampler:
     """Return the sampler for a training set with these labels, or for only its samples with the numbers `kept`."""
+    if names.short(config.sampling["_target_"]).startswith("runner."):
+        labels = as_classes(labels)
     given = {"seed": config.seed, "ranks": config.ranks, "batch_size": config.batch_size}
     if not _is_split(config) and config.clients is None:
         with kept_generators(), refusing("sampling", chosen(config, "sampling"), "fails"):

@@ -14,7 +14,7 @@ FINE_COLUMNS, FINE_VALUES = 4, 40  # so many columns with so many values each al
 
 
 class Arrays(NamedTuple):
-    train: tuple[Tensor, Tensor]  # samples (N, C, H, W), and int64 labels (N,)
+    train: tuple[Tensor, Tensor]  # samples (N, C, H, W), and int64 labels (N,) or float64 targets (N,) or (N, K)
     test: tuple[Tensor, Tensor]
     is_table: bool  # its rows have become (F, 1, 1)
     class_names: list[str]  # if the labels were texts
@@ -28,9 +28,15 @@ def converted(train: Any, test: Any, classes: int, channels_last: bool | None) -
         require(is_pair, "dataset", ..., f"the {part} set is a {type(pair).__name__}", "pass a pair (samples, labels)")
         _check_pairing(pair[0], pair[1], part)
     samples = [_samples(train[0], "training"), _samples(_in_order_of(train[0], test[0]), "test")]
-    labels, names = _numbered([_labels(train[1], "training"), _labels(test[1], "test")], classes)
-    for part, each, numbers in zip(PARTS, samples, labels, strict=True):
-        _check_labels(numbers, len(each), classes, part)
+    given = [_labels(train[1], "training"), _labels(test[1], "test")]
+    names: list[str] = []
+    if _are_targets(given[0], classes):
+        shapes = [(len(each), *given[0].shape[1:]) for each in samples]
+        labels = [*map(_targets, given, shapes, PARTS)]
+    else:
+        labels, names = _numbered([*map(_without_one_hot, given)], classes)
+        for part, each, numbers in zip(PARTS, samples, labels, strict=True):
+            _check_labels(numbers, len(each), classes, part)
     is_table = samples[0].dim() == 2
     samples = [each[:, :, None, None] if each.dim() == 2 else each for each in samples]
     if is_last := not is_table and (_has_channels_last(samples[0]) if channels_last is None else channels_last):
@@ -105,7 +111,7 @@ def _values(table: Any, part: str) -> np.ndarray:
 
 
 def _labels(given: Any, part: str) -> np.ndarray:
-    """Return one number or one text for each sample."""
+    """Return a number, a text or a row of numbers for each sample."""
     if isinstance(given, Tensor):
         given = given.detach().cpu().double() if given.is_floating_point() else given.cpu()
     labels = np.asarray(given, dtype=object if isinstance(given, list) else None)
@@ -115,11 +121,27 @@ def _labels(given: Any, part: str) -> np.ndarray:
     if labels.dtype.kind == "f" and np.isnan(labels).any():
         place = np.argwhere(np.isnan(labels))[0, 0]
         raise _refusal(f"the label of {part} sample {place} (counted from 0) is NaN or missing", "drop the sample")
-    if labels.ndim == 2 and labels.shape[1] == 1:
-        return labels[:, 0]
-    if labels.ndim == 2 and np.isin(labels, (0, 1)).all() and (labels.sum(1) == 1).all():  # one-hot
-        return np.asarray(labels.argmax(1))
-    return labels
+    return labels[:, 0] if labels.ndim == 2 and labels.shape[1] == 1 else labels
+
+
+def _is_one_hot(labels: np.ndarray) -> bool:
+    return bool(labels.ndim == 2 and np.isin(labels, (0, 1)).all() and (labels.sum(1) == 1).all())
+
+
+def _without_one_hot(labels: np.ndarray) -> np.ndarray:
+    return np.asarray(labels.argmax(1)) if _is_one_hot(labels) else labels
+
+
+def _are_targets(labels: np.ndarray, classes: int) -> bool:
+    """Return whether each sample has one number for each output of the model, instead of a class."""
+    return labels.dtype.kind in "biuf" and (labels.shape[1:] or (1,)) == (classes,) and not _is_one_hot(labels)
+
+
+def _targets(given: np.ndarray, shape: tuple[int, ...], part: str) -> Tensor:
+    problem = f"{part} targets are {given.shape} {given.dtype}, and must be {shape} numbers"
+    require(given.shape == shape and given.dtype.kind in "biuf", "dataset", ..., problem)
+    require(np.isfinite(given).all(), "dataset", ..., f"a {part} target is infinite", "drop the sample")
+    return torch.from_numpy(given.astype(np.float64, order="C"))
 
 
 def _numbered(parts: list[np.ndarray], classes: int) -> tuple[list[Tensor], list[str]]:
@@ -135,7 +157,8 @@ def _numbered(parts: list[np.ndarray], classes: int) -> tuple[list[Tensor], list
     for part, labels in zip(PARTS, parts, strict=True):
         if labels.dtype.kind not in "biu" and (labels.dtype.kind != "f" or (labels != labels.round()).any()):
             problem = f"{part} labels are {labels.shape} {labels.dtype}, and must be whole numbers or texts"
-            raise _refusal(problem, "give each sample one class, because the loss is the cross-entropy")
+            outputs = labels.shape[-1] if labels.ndim > 1 else 1
+            raise _refusal(problem, f"give each sample one class, or for a regression pass classes={outputs}")
     return [torch.from_numpy(each.astype(np.int64)) for each in parts], []
 
 
@@ -187,4 +210,5 @@ def _keys(samples: Tensor, labels: Tensor) -> np.ndarray:
     rows = samples.detach().cpu().flatten(1)
     weights = np.random.default_rng(0).integers(1 << 64, size=rows.shape[1], dtype=np.uint64)
     blocks = (block.float().numpy().view(np.uint32) for block in rows.split(max(1, (1 << 18) // len(weights))))
-    return np.concatenate([block @ weights for block in blocks]) + labels.cpu().numpy().astype(np.uint64)
+    bits = labels.cpu().numpy().view(np.uint64)
+    return np.concatenate([block @ weights for block in blocks]) + (bits.sum(1) if bits.ndim > 1 else bits)

@@ -21,7 +21,8 @@ from distsgd.runner.machine.devices import on_device
 from distsgd.runner.problems.randomness import uniform
 
 Batch = tuple[Tensor, Tensor]
-"""Normalised images (B, C, H, W) and int64 labels (B,); or int64 tokens (B, T) and their next tokens (B, T)."""
+"""Normalised images (B, C, H, W) and int64 labels (B,); or int64 tokens (B, T) and their next tokens (B, T).
+A regression has floating-point targets (B,) or (B, K) in place of the labels."""
 PREPARED = 2**17  # values. `side_by_side` prepares small batches for several draws in one call
 
 
@@ -57,7 +58,7 @@ class Dataset(Protocol):
 
     @property
     def train_labels(self) -> Tensor:
-        """The labels of the training set, (train_size,) int64."""
+        """The labels of the training set, (train_size,) int64, or the floating-point targets of a regression."""
 
     def to(self, device: str | torch.device | None = None, dtype: torch.dtype | None = None) -> Self:
         """Return the same dataset with its batches on `device` and its images in `dtype` (initially float32)."""
@@ -67,6 +68,11 @@ class Dataset(Protocol):
 
     def test_batches(self, batch_size: int, part: int = 0, parts: int = 1) -> Iterator[Batch]:
         """Cut the test set into `parts` and yield the batches of one part, in order. The last may be smaller."""
+
+
+def has_targets(dataset: Dataset) -> bool:
+    """Return whether the samples have real targets, and so no accuracy."""
+    return getattr(dataset, "judged_by", None) != "loss" and dataset.train_labels.is_floating_point()
 
 
 def part_bounds(size: int, part: int, parts: int) -> tuple[int, int]:
@@ -117,6 +123,8 @@ class InMemory:
             Labels are numbers from 0, texts, or one-hot rows.
             The model gets a row of a table as an image (F, 1, 1), so each column is a channel. But if it looks whole
             numbers up in an embedding, and no mean or std is given, it gets them unchanged, as (B, F) int64.
+        classes: the number of the model's outputs. If each sample has as many numbers, (N,) for 1 or (N, classes),
+            these are the real targets of a regression, which needs `problem.loss`. They are not scaled.
         channels_last: whether the images are (N, H, W, C). By default their shape decides.
         white: the value that is scaled to 1. By default it is 255 or 1, whichever fits `mean` and `std`.
         mean, std: the statistics of value / white, per channel. By default they are computed from the training set.

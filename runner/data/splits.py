@@ -22,6 +22,15 @@ MOST_DRAWS = 100
 MOST_SHARES = 1 << 24  # classes times workers
 
 
+def as_classes(labels: Tensor) -> Tensor:
+    """Return labels as they are. Real targets get a class for each tenth of the values of their first column."""
+    if not labels.is_floating_point():
+        return labels
+    values, ranks = labels.reshape(len(labels), -1)[:, 0].unique(return_inverse=True)
+    classes: Tensor = ranks * min(10, len(values)) // len(values)
+    return classes
+
+
 def dirichlet(
     labels: np.ndarray, workers: int, *, alpha: float = 0.5, least: int = 10, capped: bool = False, seed: int = 0
 ) -> list[np.ndarray]:

@@ -24,6 +24,7 @@ from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.problems import autograd_graph, hugging_face
 from distsgd.runner.problems.frozen import has_short_weights, keep_short
 from distsgd.runner.problems.losses import IGNORED, WithExtraLoss, cross_entropy_in_float32
+from distsgd.runner.problems.own_loss import OwnLoss
 from distsgd.runner.problems.randomness import kept_generators, seed_generators
 from distsgd.runner.problems.users_errors import one_line, refusing
 
@@ -44,6 +45,7 @@ class Examples:
     train: Batch = field(compare=False)  # two samples, because BatchNorm cannot train on one
     test: Batch = field(compare=False)
     tokens: tuple[Tensor, Tensor] | None = field(compare=False)  # both inputs unchanged, if they may be token numbers
+    loss: str = "null"  # the node `problem.loss`, as JSON
 
 
 class Trial(NamedTuple):
@@ -197,6 +199,10 @@ def _trial(frozen: str, examples: Examples, choice: str, dataset: str, one_at_a_
             examples = replace(examples, train=train, test=test, is_standardised=False)
             applies["token_rows"] = True
         _checked_loss(model.eval(), examples, setting, dataset)
+        if own := _own_loss(examples):
+            with torch.no_grad():
+                outputs = _forward(model, examples.train, setting, dataset)
+            own.check(outputs, examples.train[1], [*memory])
         if node["_target_"] == PRETRAINED and len(shape) == 1:
             problem, remedy = "lets each token see those after it, so it would learn nothing", "choose another model"
             require(_is_causal(model, min(shape[0], 8)), "model.name", node["name"], problem, remedy)
@@ -222,6 +228,11 @@ def _trial(frozen: str, examples: Examples, choice: str, dataset: str, one_at_a_
     names = hugging_face.class_names(model) if len(shape) > 1 else ()
     found = size, changed, trained, corrections, draws and recomputes, names, needs_two
     return Trial(*found, _has_statistics(model, buffers))
+
+
+def _own_loss(examples: Examples) -> OwnLoss | None:
+    node = json.loads(examples.loss)
+    return OwnLoss(node) if node else None
 
 
 def _has_statistics(model: nn.Module, before: Mapping[str, Tensor]) -> bool:
@@ -330,10 +341,37 @@ def _checked_loss(model: nn.Module, examples: Examples, setting: Setting, datase
     (inputs, labels), mode = (examples.train, "training") if model.training else (examples.test, "evaluation")
     output = _forward(model, (inputs, labels), setting, dataset, examples.is_standardised)
     logits, extra = output if isinstance(output, WithExtraLoss) else (output, None)
+    own = _own_loss(examples)
+    if own and labels.is_floating_point():  # only the loss knows which outputs it needs
+        problem = f"returns a {type(logits).__name__} in {mode}"
+        require(isinstance(logits, Tensor), *setting, problem, "it must return one tensor, with a row for each sample")
+    else:
+        _check_logits(logits, labels, examples, setting, dataset, mode)
+    _check_own_loss(model, logits, inputs, setting)
+    if own:
+        trained = [each for each in model.parameters() if each.requires_grad]
+        with refusing(
+            "problem.loss", own.name, f"fails on outputs {tuple(logits.shape)} and targets {tuple(labels.shape)}"
+        ):
+            loss = own(logits, labels, trained)
+    else:
+        scored = (labels.flatten() != IGNORED).nonzero()[-SCORED:, 0]
+        some = logits.flatten(0, -2)[scored]
+        if last := _squashing(logits, some):
+            problem = f"ends in a {last} in {mode}, but the loss takes logits and applies a softmax itself"
+            raise ConfigError(*setting, problem, f"remove the {last}")
+        loss = cross_entropy_in_float32(some, labels.flatten()[scored], reduction="sum")
+    return (loss, False) if extra is None else (loss + extra, True)
+
+
+def _check_logits(logits: Any, labels: Tensor, examples: Examples, setting: Setting, dataset: str, mode: str) -> None:
     problem = f"gives labels of the shape {tuple(labels.shape)} and the type {labels.dtype}"
     is_usable = labels.dtype == torch.int64 and labels.dim() == (2 if len(examples.shape) == 1 else 1)
     key, _, name = dataset.partition("=")
-    require(is_usable, key, name, problem, "give each sample, or each token of a text, one int64 label")
+    remedy = "give each sample, or each token of a text, one int64 label"
+    if labels.is_floating_point():
+        remedy = "for a regression, name a loss, as in problem.loss=mine:squared; else " + remedy
+    require(is_usable, key, name, problem, remedy)
     expected = (*labels.shape, examples.classes)
     remedy = f"it must return logits of shape {expected}"
     if not isinstance(logits, Tensor) or logits.shape[:-1] != expected[:-1]:
@@ -342,14 +380,6 @@ def _checked_loss(model: nn.Module, examples: Examples, setting: Setting, datase
     if logits.shape[-1] < examples.classes:
         problem = f"has {logits.shape[-1]} outputs, but {dataset} has {examples.classes} classes"
         raise ConfigError(*setting, problem, remedy)
-    _check_own_loss(model, logits, inputs, setting)
-    scored = (labels.flatten() != IGNORED).nonzero()[-SCORED:, 0]
-    some = logits.flatten(0, -2)[scored]
-    if last := _squashing(logits, some):
-        problem = f"ends in a {last} in {mode}, but the loss takes logits and applies a softmax itself"
-        raise ConfigError(*setting, problem, f"remove the {last}")
-    loss = cross_entropy_in_float32(some, labels.flatten()[scored], reduction="sum")
-    return (loss, False) if extra is None else (loss + extra, True)
 
 
 def _squashing(logits: Tensor, some: Tensor) -> str | None:

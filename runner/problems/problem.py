@@ -1,6 +1,7 @@
 """Compute a model's loss, gradient and accuracy at a flat parameter vector x."""
 
 import contextlib
+import math
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -20,12 +21,12 @@ from distsgd.runner.errors import RunFailedError
 from distsgd.runner.problems import autograd_graph, frozen
 from distsgd.runner.problems.losses import (
     WithExtraLoss,
-    counted,
     cross_entropy,
     cross_entropy_in_float32,
     divisor,
     in_top5,
 )
+from distsgd.runner.problems.own_loss import OwnLoss, size
 from distsgd.runner.problems.precision import compiles, set_arithmetic, speedups_on
 from distsgd.runner.problems.randomness import generator, seeded_torch
 from distsgd.runner.settings.schema import Config
@@ -60,7 +61,7 @@ class _Hooks:
 
 
 class Problem:
-    """The cross-entropy loss of a model, as a function of a flat vector x. conf/problem explains the options.
+    """The loss of a model, as a function of a flat vector x. conf/problem explains the options.
 
     x holds the trainable parameters in the order of `model.parameters()`. With `channels_last`, convolution weights
     are stored as (out, height, width, in). The model's parameters are views of x, so changing x copies nothing.
@@ -82,6 +83,7 @@ class Problem:
         compile: bool = False,  # noqa: A002  the name that people know from torch
         images_last: bool = False,
         label_smoothing: float = 0.0,
+        own_loss: OwnLoss | None = None,  # in place of the cross-entropy
     ) -> None:
         self.seed, self.device, self.dtype = seed, torch.device(device), dtype
         self.channels_last, self.accumulate = channels_last, accumulate
@@ -108,6 +110,9 @@ class Problem:
         self.label_smoothing = label_smoothing
         if compile and self.device.type == "cuda":  # logits of text take gigabytes; this saves their float32 copy
             self._loss = torch.compile(self._loss, dynamic=False)
+        self.own_loss = own_loss and own_loss.to(self.device, dtype)
+        if self.own_loss:
+            self._loss = partial(self.own_loss, parameters=self.parameters)
         self._x: Tensor | None = None  # the parameters are views of this
         self._views: list[Tensor] = []
         self._hooks: _Hooks | None = None
@@ -296,7 +301,8 @@ class Problem:
         output = self._logits(inputs, partial(forward, targets=targets) if self._takes_targets else forward)
         logits, extra = output if isinstance(output, WithExtraLoss) else (output, None)
         loss: Tensor = self._loss(logits, targets)
-        if isinstance(share := divisor(batch, targets, parts), Tensor) or share > 1:
+        share = parts if targets.is_floating_point() else divisor(batch, targets, parts)
+        if isinstance(share, Tensor) or share > 1:
             loss = loss / share
         return loss if extra is None else loss + extra / parts
 
@@ -311,10 +317,16 @@ class Problem:
         top5 = torch.zeros_like(loss)
         for images, labels in batches:
             logits = self._logits(images, self.model)
-            loss += self._plain_loss(logits, labels, reduction="sum").double()
-            correct += (logits.argmax(-1) == labels).sum()
-            samples += counted(labels)
-            top5 += in_top5(logits, labels)
+            samples += (count := size(labels))
+            if self.own_loss is None:
+                loss += self._plain_loss(logits, labels, reduction="sum").double()
+            elif count:
+                loss += self._loss(logits, labels).double() * count
+            if labels.is_floating_point():  # real targets have no accuracy
+                top5 += math.nan
+            else:
+                correct += (logits.argmax(-1) == labels).sum()
+                top5 += in_top5(logits, labels)
         return Score(int(correct), float(loss), int(samples), in_top5=float(top5))
 
     @torch.no_grad()
@@ -389,4 +401,5 @@ def make_problem(config: Config, model: nn.Module, device: torch.device | str) -
         compile=compiles(config, device),
         images_last="channels_last" in speedups,
         label_smoothing=config.problem.label_smoothing,
+        own_loss=OwnLoss(config.problem.loss) if config.problem.loss else None,
     )

@@ -54,7 +54,7 @@ def quantity_of(y: str, frame: Frame) -> Quantity:
     runs = records(frame)
     if y == "loss" and frames.all_have_optimum(frame):
         quantity = replace(quantity, title="Suboptimality", label="suboptimality")
-    elif y == "loss" and frames.judged_by(runs) == ["loss"]:
+    elif y == "loss" and frames.judged_by(runs) == ["loss"] and not any(run.get("own_loss") for run in runs):
         quantity = replace(quantity, label="loss (nats per token)")
     if y == "loss" and any(run["loss"] is None and run.get("loss_mean_model") is not None for run in runs):
         return replace(quantity, key="loss_mean_model", title="Loss of the mean model")  # older runs lack loss_centre

@@ -114,6 +114,11 @@ def has_optimum(values: Mapping[str, Any]) -> bool:
     return values.get("problem") in ("quadratic", "consensus") or values.get("distance_to_optimum") is not None
 
 
+def has_accuracy(values: Mapping[str, Any]) -> bool:
+    """Return whether a run's top-1 means something. The files of a run without classes hold 0 in its place."""
+    return not (has_optimum(values) or (values.get("own_loss") and values.get("judged_by") == "loss"))
+
+
 def direction_of(key: str) -> int:
     """Return 1 if more of a value is better, -1 if less is, and 0 if neither is.
 

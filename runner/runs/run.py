@@ -19,7 +19,7 @@ from distsgd.runner.runs.differences import settings_in_file
 from distsgd.runner.runs.divergence import diverged_since, has_diverged, without_scores
 from distsgd.runner.runs.files import Row, json_or_problem, write_json
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.runs.metrics import METRICS, has_optimum, score_key
+from distsgd.runner.runs.metrics import METRICS, has_accuracy, has_optimum, score_key
 from distsgd.runner.runs.order import as_meant, is_number, shorten
 from distsgd.runner.runs.throughput import rates_of
 from distsgd.runner.settings.identity import PROVENANCE, identity, method, named_today
@@ -122,8 +122,10 @@ class Run:
             values["diverged_at"] = diverged_since(read_evaluations(self)[0]) or summary.get("iterations") or 0
         if values.setdefault("diverged_at", None) is not None:
             values = without_scores(values)
+        if not has_accuracy(summary):
+            values |= {key: None for key in values if "top1" in key}
         if has_optimum(summary):
-            values |= {key: None for key in values if key.startswith("top1") or key in ("dataset", "model")}
+            values |= {key: None for key in ("dataset", "model") if key in values}
         return values | own_scores(values)
 
 
@@ -143,10 +145,15 @@ def own_scores(values: Row, settings: Row | None = None) -> Row:
     found = {kind: values.get(score_key(kind, settings.get("evaluated_model"))) for kind in ("top1", "loss")}
     if (top5 := score_key("top5", settings.get("evaluated_model"))) in values:
         found["top5"] = values[top5]
-    if has_optimum(settings):
+    if not has_accuracy(settings):
         found["top1"] = None
+    if has_optimum(settings):
         found["train_loss"] = values.get("train_loss", found["loss"])  # such a problem holds nothing out
-    elif settings.get("judged_by") == "loss" and isinstance(loss := found["loss"], int | float):
+    elif (
+        settings.get("judged_by") == "loss"
+        and has_accuracy(settings)
+        and isinstance(loss := found["loss"], int | float)
+    ):
         found["perplexity"] = math.exp(min(loss, 700.0))
         if settings.get("bytes_per_token"):
             found["bits_per_byte"] = loss / math.log(2) / settings["bytes_per_token"]

@@ -200,6 +200,7 @@ problem/supervised:
   batched: false
   accumulate: 1
   label_smoothing: 0.0
+  loss: null
 optimizer/adam:
   _target_: torch.optim.Adam
   lr: 0.0005
@@ -811,6 +812,7 @@ dataset/text:
 problem/*:
   accumulate: 1
   label_smoothing: 0.0
+  loss: null
 sampling/by_label:
   _target_: runner.data.sampling.ByLabel
 algorithm/allreduce_then_diloco:

@@ -195,6 +195,7 @@ class ProblemSettings(Section):
     compile: bool
     batched: bool | str  # "auto" is true, but is not hashed; real processes resolve it to false
     label_smoothing: float = 0.0
+    loss: Node | None = None
     train_samples: int  # only with problem=none
 
 
@@ -308,7 +309,7 @@ class Config(Settings):
     asynchronous: bool
     servers: int
     evaluated_model: str
-    judged_by: str | None = None  # "loss" for text
+    judged_by: str | None = None  # "loss" for text and for real targets
     tokens_per_sample: int  # only for text
     bytes_per_token: float | None = None
     gossips: bool = False  # with failures.collective=continue: the method loses a neighbour instead of shrinking a mean

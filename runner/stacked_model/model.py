@@ -11,6 +11,7 @@ from torch import Tensor, nn
 from distsgd.runner.problems.problem import Problem
 from distsgd.runner.problems.randomness import kept_generators, seeded_torch
 from distsgd.runner.stacked_model import layers
+from distsgd.runner.stacked_model.own_loss import StackedLoss
 from distsgd.runner.stacked_model.passes import Key, Pass
 from distsgd.runner.stacked_model.recording import Recording, record, require
 from distsgd.runner.stacked_model.scoring import scores_of
@@ -36,6 +37,7 @@ class StackedModel:
         self._counters = training.counters
         self._shares_input = can_share_input(self._scoring)
         self._batch, self._dimension, self._smoothing = batch, problem.dimension, problem.label_smoothing
+        self._own_loss = problem.own_loss and StackedLoss(problem.own_loss, problem.shapes)
         self._room = (CPU_BYTES if problem.device.type == "cpu" else GPU_BYTES) // problem.dtype.itemsize
         self._width = sum(math.prod(step.shape) for step in training.steps if step.layer is not layers.reshape)
         self.is_per_sample = training.is_per_sample
@@ -57,7 +59,9 @@ class StackedModel:
         """
         inputs, labels = self._batch
         kinds = {getattr(step.layer, "func", step.layer) for step in self._training}
-        if not (kinds <= {layers.linear, layers.relu, layers.reshape} and inputs.is_cpu and self.rows > FEW_ROWS):
+        if self._own_loss or not (
+            kinds <= {layers.linear, layers.relu, layers.reshape} and inputs.is_cpu and self.rows > FEW_ROWS
+        ):
             return False
         stream = torch.Generator().manual_seed(0)
         x, inputs = (0.1 * torch.randn(each, generator=stream).to(inputs) for each in (self._dimension, inputs.shape))
@@ -95,19 +99,29 @@ class StackedModel:
         With `scale` (k,), add that multiple of each gradient to `out`, which may be `xs` itself.
         `buffers` holds the k versions of each buffer, and is updated. Only dropout reads the `keys`.
         """
-        steps, batch = self._training, labels.shape[1]
+        steps = self._training
         run = Pass(xs, buffers, out, scale is not None, keys)
         logits, backwards = run.forward(steps, inputs)
+        if self._own_loss:
+            losses, delta, direct = self._own_loss.gradients(logits, labels, xs, scale)
+        else:
+            (losses, delta), direct = self._cross_entropy(logits, labels, scale), None
+        run.backward(steps, backwards, delta)
+        if direct is not None:
+            out.add_(direct)
+        for name in self._counters:
+            buffers[name].add_(1)
+        return losses
+
+    def _cross_entropy(self, logits: Tensor, labels: Tensor, scale: Tensor | None) -> tuple[Tensor, Tensor]:
+        """Return the losses (k,), and their scaled gradients with respect to the logits."""
+        batch = labels.shape[1]
         logs = logits - logits.amax(2, keepdim=True)
         logs -= logs.exp().sum(2, keepdim=True).log_()  # for 10 classes, log_softmax takes three times as long
         targets = torch.full_like(logs, self._smoothing / logs.shape[2])
         targets.scatter_(2, labels.unsqueeze(2), 1 - self._smoothing + self._smoothing / logs.shape[2])
         losses = (logs * targets).sum((1, 2)).div_(-batch)
-        delta = logs.exp_().sub_(targets).mul_(1 / batch if scale is None else scale.view(-1, 1, 1) / batch)
-        run.backward(steps, backwards, delta)
-        for name in self._counters:
-            buffers[name].add_(1)
-        return losses
+        return losses, logs.exp_().sub_(targets).mul_(1 / batch if scale is None else scale.view(-1, 1, 1) / batch)
 
     def scores(self, xs: Tensor, batches: Iterable[tuple[Tensor, Tensor]], *, buffers: Mapping[str, Tensor]) -> Tensor:
         """Score each row of `xs` (k, d) on all batches. Return the fields of `Score` as float64 (k, 4)."""
@@ -121,7 +135,9 @@ class StackedModel:
                 shared = inputs.expand(1 if self._shares_input else len(run.xs), *inputs.shape)
                 parts = shared.split(samples, 1) if self._scores_parts else [shared]
                 logits = [run.forward(self._scoring, part)[0].mT for part in parts]
-                totals[some] += scores_of(torch.cat(logits, 2).mT, labels)
+                outputs = torch.cat(logits, 2).mT
+                own = self._own_loss
+                totals[some] += own.scores(outputs, labels, run.xs) if own else scores_of(outputs, labels)
         return totals
 
 
@@ -138,7 +154,8 @@ def _stack(problem: Problem, batch: tuple[Tensor, Tensor]) -> StackedModel:
     inputs, labels = batch
     require(type(problem) is Problem and problem.forward is problem.model, "the problem is special, or compiled")
     require(not (problem.autocast or problem.channels_last or problem.accumulate > 1), "an option is not supported")
-    require(type(batch) is tuple and inputs.is_floating_point() and labels.dim() == 1, "the samples are text")
+    is_text = not inputs.is_floating_point() or (labels.dim() > 1 and not labels.is_floating_point())
+    require(type(batch) is tuple and not is_text, "the samples are text")
     require(all(each.requires_grad for each in problem.model.parameters()), "a parameter is frozen")
     require(not _has_hooks(problem.model), "the model has hooks")
     kernels = sum(each.numel() for each in problem.parameters if each.dim() == 4)
@@ -164,10 +181,11 @@ def _compare(stacked: StackedModel, twin: nn.Module, like: Problem, batch: tuple
     In float32, rounding flips some ReLUs, and a tolerance for that would hide mistakes. The batch size differs from
     the recorded one, in case the model depends on it.
     """
-    problem = Problem(twin, dtype=torch.float64, label_smoothing=like.label_smoothing)
+    problem = Problem(twin, dtype=torch.float64, label_smoothing=like.label_smoothing, own_loss=like.own_loss)
     size = 3 if len(batch[1]) == 4 else 4
     chosen = torch.arange(2 * size).view(2, size) % len(batch[1])
-    inputs, labels = batch[0].cpu()[chosen].double(), batch[1].cpu()[chosen].clamp(min=0)
+    inputs, labels = batch[0].cpu()[chosen].double(), batch[1].cpu()[chosen]
+    labels = labels if labels.is_floating_point() else labels.clamp(min=0)
     inputs += 0.1 * torch.randn_like(inputs)
     xs = problem.x0 + 0.01 * torch.randn(2, problem.dimension)
     own = dict(problem.model.named_buffers())

@@ -67,7 +67,7 @@ def load_model(config: Config, path: Path) -> nn.Module:
     from safetensors.torch import load_file
 
     if path.is_dir():
-        return hugging_face.load(path, is_text=config.judged_by == "loss")
+        return hugging_face.load(path, is_text="tokens_per_sample" in config)
     if path.name == saved_model.PICKLED:
         dataset = data.load(config.dataset)
         shape, classes, state = dataset.shape, dataset.classes, torch.load(path, "cpu", weights_only=True)

@@ -86,6 +86,7 @@ def summarise(
         "iterations": taken if diverged_at is None else int(totals[:, 2].max()),
         "evaluated_model": config.evaluated_model,
         **{key: config[key] for key in ("judged_by", "bytes_per_token") if key in config},
+        **({"own_loss": config.problem.loss["_target_"]} if config.problem.loss else {}),
         **({"tokens": tokens} if tokens else {}),
         **final,
         "diverged_at": None if diverged_at is None else int(diverged_at),

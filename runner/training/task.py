@@ -11,7 +11,7 @@ from distsgd.runner.configuration.factories import make_model, make_sampler, mak
 from distsgd.runner.data.clients import Shards
 from distsgd.runner.data.dataset import Batches, Dataset
 from distsgd.runner.data.sampling import Sampler
-from distsgd.runner.problems.losses import IGNORED
+from distsgd.runner.problems.own_loss import size
 from distsgd.runner.problems.precision import dataset_on
 from distsgd.runner.problems.problem import make_problem
 from distsgd.runner.problems.quadratics import StackedSquares
@@ -67,7 +67,7 @@ class Task:
             return None
         if self.config.is_analytic:
             return StackedSquares(self.replicas.problem.dimension)
-        if len(self.dataset.shape) == 1 or (self.dataset.train_labels == IGNORED).any():
+        if len(self.dataset.shape) == 1 or size(labels := self.dataset.train_labels) < len(labels):  # some are ignored
             return None
         with closing(self.dataset.batches(self.sampler, 0, self.config.seed)) as batches:
             return stacked_model(self.replicas.problem, batches(0))

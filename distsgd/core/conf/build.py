@@ -95,7 +95,7 @@ def build(node: Mapping[str, Any], key: str, *args: Any, **given: Any) -> Any:
     """Call the node's `_target_` with `args`, the node's other keys and `given`. `key` names the node in messages."""
     target = locate(node.get("_target_"), key)
     options = {name: value for name, value in node.items() if name != "_target_"}
-    _check_options(target, options, key, len(args), given)
+    check_options(target, options, key, len(args), given)
     for name, value in options.items():
         if isinstance(value, dict) and "_target_" in value:
             options[name] = build(value, f"{key}.{name}")
@@ -136,7 +136,7 @@ def _signature(target: Callable[..., Any]) -> tuple[list[inspect.Parameter], dic
         return parameters, {}
 
 
-def _check_options(target: Any, options: Mapping[str, Any], key: str, positional: int, given: Iterable[str]) -> None:
+def check_options(target: Any, options: Mapping[str, Any], key: str, positional: int, given: Iterable[str]) -> None:
     parameters, hints = (_signature if isinstance(target, Hashable) else _signature.__wrapped__)(target)
     if any(each.kind is each.VAR_KEYWORD for each in parameters[positional:]):
         return
