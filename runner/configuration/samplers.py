@@ -18,6 +18,7 @@ from distsgd.runner.data.splits import WorkerShards, as_classes, checked_shards
 from distsgd.runner.errors import require
 from distsgd.runner.problems.randomness import generator, kept_generators, seed_generators
 from distsgd.runner.problems.users_errors import refusing
+from distsgd.runner.settings.corrections import sampling_as_begun
 from distsgd.runner.settings.identity import chosen
 from distsgd.runner.settings.schema import Config
 
@@ -90,7 +91,7 @@ def _shards(config: Config, labels: Tensor) -> list[Tensor]:
     parameters = _parameters(config)
     problem = f"takes ({', '.join(parameters)}), but a split takes the labels and `workers`"
     require("workers" in parameters, "sampling", name, problem, "call your function from one with (labels, workers)")
-    node = {**config.sampling}
+    node = sampling_as_begun(config)
     own = node.pop("seed", None)
     require(own is None or (type(own) is int and own >= 0), "sampling.seed", own, "must be 0 or more, or null")
     seed = config.seed if own is None else own

@@ -7,7 +7,7 @@ import math
 import re
 from collections.abc import Mapping
 from functools import lru_cache
-from typing import Any
+from typing import Any, Literal
 
 import numpy as np
 import torch
@@ -19,6 +19,8 @@ from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.problems.randomness import generator
 
 MOST_DRAWS = 100
+MOST_DRAWS_OF_GROUP = 300  # for 10 classes, at least 1 in 20 succeeds
+GROUP = 10  # the workers that draw their shares together in the code of Lin et al.
 MOST_SHARES = 1 << 24  # classes times workers
 
 
@@ -32,7 +34,13 @@ def as_classes(labels: Tensor) -> Tensor:
 
 
 def dirichlet(
-    labels: np.ndarray, workers: int, *, alpha: float = 0.5, least: int = 10, capped: bool = False, seed: int = 0
+    labels: np.ndarray,
+    workers: int,
+    *,
+    alpha: float = 0.5,
+    least: int = 10,
+    capped: bool | Literal["unequal"] = False,
+    seed: int = 0,
 ) -> list[np.ndarray]:
     """Divide each class among the workers, in Dirichlet(alpha) shares (Yurochkin et al. 2019, arXiv:1905.12022).
 
@@ -42,17 +50,51 @@ def dirichlet(
     most = len(labels) // workers
     problem = f"must be from 1 to {most}, since {workers} workers share {len(labels)} samples"
     require(1 <= least <= most, "sampling.least", least, problem)
-    _, sizes = np.unique(labels, return_counts=True)
-    problem = f"cannot draw shares of {len(sizes):,} classes or documents for {workers} workers"
-    require(len(sizes) * workers <= MOST_SHARES, "sampling", "dirichlet", problem, "use sampling=by_label")
+    classes = len(np.unique(labels))
+    problem = f"cannot draw shares of {classes:,} classes or documents for {workers} workers"
+    require(classes * workers <= MOST_SHARES, "sampling", "dirichlet", problem, "use sampling=by_label")
     random = np.random.default_rng(seed)
-    for _ in range(MOST_DRAWS):
+    if capped is True:
+        return _equal_shards(random, labels, workers, alpha)
+    wanted = f"{least} samples (sampling.least)"
+    return _drawn(random, labels, workers, alpha, bool(capped), least, wanted, MOST_DRAWS)
+
+
+def _equal_shards(random: np.random.Generator, labels: np.ndarray, workers: int, alpha: float) -> list[np.ndarray]:
+    """Split as the code of Lin et al. 2021 does (arXiv:2102.04761), but keep the remainder that it drops.
+
+    Groups of workers get random parts of the data, and draw capped shares until each has half of an equal shard.
+    All shards are then joined, and cut into equal ones.
+    """
+    mixed, joined = random.permutation(len(labels)), []
+    for first in range(0, workers, GROUP):
+        members = min(GROUP, workers - first)
+        part = mixed[first * len(labels) // workers : (first + members) * len(labels) // workers]
+        half, wanted = len(part) // (2 * members), "half of an equal shard"
+        shards = _drawn(random, labels[part], members, alpha, True, half, wanted, MOST_DRAWS_OF_GROUP)
+        joined += [part[each] for each in shards]
+    return np.array_split(np.concatenate(joined), workers)
+
+
+def _drawn(
+    random: np.random.Generator,
+    labels: np.ndarray,
+    workers: int,
+    alpha: float,
+    capped: bool,
+    least: int,
+    wanted: str,
+    draws: int,
+) -> list[np.ndarray]:
+    """Draw shards until each has `least` samples, which `wanted` describes. Each shard is sorted by class."""
+    _, sizes = np.unique(labels, return_counts=True)
+    for _ in range(draws):
         counts = _counts(random, sizes, workers, alpha, capped)
         if counts.sum(0).min() >= least:
             break
     else:
         _fill_up(counts, least)
-        problem = f"no draw of {MOST_DRAWS} gave each worker {least} samples (sampling.least)"
+        problem = f"no draw of {draws} gave each worker {wanted}"
         note(f"sampling.alpha={alpha:g}: {problem}, so the largest shards hand them over")
     mixed = random.permutation(len(labels))
     by_class = mixed[np.argsort(labels[mixed], kind="stable")]

@@ -74,6 +74,18 @@ def method_as_begun(config: Settings) -> dict[str, Any]:
     return method
 
 
+def _is_capped(config: Settings) -> bool:
+    node = config["sampling"]
+    is_ours = node.get("_target_") == "distsgd.runner.data.splits.dirichlet"
+    return is_ours and node.get("capped") is True and not config.timing_only
+
+
+def sampling_as_begun(config: Settings) -> dict[str, Any]:
+    """Return the sampling's node. A run that began before capped shards had one size keeps its own."""
+    is_older = _is_capped(config) and "equal_shards" not in config.get("corrections", ())
+    return {**config["sampling"], **({"capped": "unequal"} if is_older else {})}
+
+
 def evaluates_meanwhile(config: Settings) -> bool:
     """Return whether the run is evaluated before its end."""
     if config.evaluation.every_steps is None:
@@ -86,6 +98,7 @@ CORRECTIONS: tuple[Correction, ...] = (
     Correction("downpour_weight_decay", "Downpour applied weight decay per push, not per gradient", _downpour_decays),
     Correction("evaluated_late", "evaluations waited for the slowest virtual worker to end its step", _evaluated_late),
     Correction("sparseloco_rule", "SparseLoCo overshot where its workers agreed", _has_no_rule),
+    Correction("equal_shards", "sampling.capped=true gave unequal shards, unlike the split of Lin et al.", _is_capped),
 )
 OF_READING = {
     "text_markup": "JSON or a table was misread, for example as plain text with its markup",

@@ -20,7 +20,7 @@ from distsgd.runner.configuration import data_fingerprint
 from distsgd.runner.configuration.factories import make_sampler
 from distsgd.runner.data.files import notes
 from distsgd.runner.data.sampling import OwnShards
-from distsgd.runner.data.splits import WorkerShards, checked_shards, dirichlet
+from distsgd.runner.data.splits import WorkerShards, as_classes, checked_shards, dirichlet
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.report.provenance import with_provenance
 from distsgd.runner.settings.identity import identity
@@ -59,7 +59,32 @@ def test_the_shares_of_a_class_have_the_variance_of_a_dirichlet(alpha):
 
 
 def test_a_capped_worker_takes_no_further_class():
-    assert max(map(len, dirichlet(LABELS, 5, alpha=1e-3, capped=True))) < 400 + 200
+    assert max(map(len, dirichlet(LABELS, 5, alpha=1e-3, capped="unequal"))) < 400 + 200
+
+
+@pytest.mark.parametrize("classes", [2, 10])
+@pytest.mark.parametrize("workers", [1, 7, 16, 21])
+def test_capped_shards_have_one_size(workers, classes):
+    sizes = [*map(len, dirichlet(LABELS % classes, workers, alpha=0.01, capped=True))]
+    assert max(sizes) - min(sizes) <= 1
+
+
+def test_a_stored_run_keeps_its_unequal_shards():
+    words = "launcher=simulated", "algorithm=dpsgd", "sampling=dirichlet", "sampling.alpha=0.1", "nodes=4"
+    config = configure(*words, "sampling.capped=true")
+    dataset, new = data.load(config.dataset), identity(config)
+    assert np.ptp([*map(len, make_sampler(config, dataset).shards)]) <= 1
+    assert config.pop("corrections") == ["equal_shards"]
+    assert identity(config) != new
+    unequal = configure(*words, "sampling.capped=unequal")
+    assert not unequal.corrections
+    assert all(map(torch.equal, make_sampler(config, dataset).shards, make_sampler(unequal, dataset).shards))
+
+
+def test_real_targets_are_split_by_their_size():
+    values = torch.randn(100, generator=torch.Generator().manual_seed(0))
+    assert torch.equal(as_classes(values)[values.argsort()], torch.arange(100) // 10)
+    assert as_classes(torch.tensor([[-1.0, 5], [1, 3], [1, 4]])).tolist() == [0, 1, 1]
 
 
 @given(st.integers(1, 30), st.integers(1, 12))
