@@ -22,6 +22,7 @@ REFUSED = {  # a word of the reason -> the methods
     "asynchronous": "adpsgd async_lsgd gossip_pull gossip_push",
     "every message": "choco d2 decoupled_momentum gradient_tracking relaysgd",
     "both gossips and averages": "allreduce_then_noloco allreduce_then_sgp gossip_pga slowmo_osgp slowmo_sgp",
+    "those of all workers": "fedavg fedprox scaffold",
     "leader": "lsgd",
     "sum over all workers": "easgd_sync",
 }
@@ -49,7 +50,7 @@ def test_a_compression_is_never_the_reason_to_refuse():
     reasons = {method: reason for reason, methods in REFUSED.items() for method in methods.split()}
     assert {*problems} == {(method, compression) for method, _, compression in valid if method in reasons}
     assert all(reasons[method] in problem for (method, _), problem in problems.items())
-    assert (len(valid), len(valid) - len(problems)) == (179, 156)
+    assert (len(valid), len(valid) - len(problems)) == (206, 156)
 
 
 def test_each_interface_is_refused_in_its_own_words():

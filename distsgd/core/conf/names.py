@@ -73,7 +73,7 @@ def _outside(name: str) -> ModuleSpec | None:
     places = [Path(entry) for entry in sys.path if not Path(entry, "runner/data/digits.csv.gz").exists()]
     try:
         return PathFinder.find_spec(name, [str(place.joinpath(*outer)) for place in places])
-    except KeyError:  # a folder without __init__.py, whose parent has not been imported
+    except ModuleNotFoundError:  # a folder without __init__.py, whose parent has not been imported
         return None
 
 

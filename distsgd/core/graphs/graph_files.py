@@ -138,7 +138,7 @@ def _arrays(content: bytes) -> Any:
 def _matrix_market(text: str) -> Any:
     from scipy.io import mmread
 
-    return mmread(io.StringIO(text.rstrip() + "\n"))
+    return mmread(io.StringIO(text.rstrip() + "\n"), spmatrix=False)
 
 
 def _with_networkx(reader: str, text: str, directed: bool | None) -> Links:

@@ -158,7 +158,7 @@ class PrivateFiles:
         if target == new and is_free and not (source == twin or (self.is_muted and twin.exists())):
             return False
         if os.path.lexists(old) and not self._is_deleted(old) and (source == old or twin.is_dir()):
-            _copy(old, target)
+            _copy(old, target, self._deleted)
         if os.path.lexists(twin):
             _move(twin, target)
         if is_false:
@@ -250,9 +250,12 @@ def _stamped(path: Path) -> Path:
     return path / f"{found.st_mtime_ns}-{found.st_size}"
 
 
-def _copy(source: Path, target: Path) -> None:
+def _copy(source: Path, target: Path, deleted: set[Path]) -> None:
+    def left_out(folder: str, names: list[str]) -> list[str]:
+        return [name for name in names if Path(folder, name) in deleted]
+
     if source.is_dir() and not source.is_symlink():
-        shutil.copytree(source, target, symlinks=True, dirs_exist_ok=True)
+        shutil.copytree(source, target, symlinks=True, ignore=left_out, dirs_exist_ok=True)
     else:
         target.unlink(missing_ok=True)
         shutil.copy2(source, target, follow_symlinks=False)
