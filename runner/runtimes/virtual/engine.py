@@ -72,7 +72,7 @@ class Task:
     ) -> None:
         self.engine, self.name, self._awaited = engine, name, awaited
         self._run, self._yielded = run, yielded
-        self._step = run.__anext__().__await__()
+        self._step: Generator[Any, None, Vector] | None = None  # begun late, since Python warns of one that never ran
         self.waits_for: Pending[Any] | None = None
         self.paused_s: float | None = None  # when the current pause began
         self._is_due = False  # it was woken during the pause
@@ -84,10 +84,10 @@ class Task:
             return
         while True:
             try:
-                pending = self._step.send(None)
+                pending = self._begun().send(None)
             except StopIteration as stop:
                 self._yielded(stop.value)
-                self._step = self._run.__anext__().__await__()
+                self._step = None
                 if self.paused_s is not None:  # held between two steps
                     self.waits_for, self._is_due = None, True
                     return
@@ -99,6 +99,10 @@ class Task:
                 pending.task = self
                 self.waits_for = pending
                 return
+
+    def _begun(self) -> Generator[Any, None, Vector]:
+        self._step = self._step or anext(self._run).__await__()
+        return self._step
 
     def pause(self) -> None:
         self.paused_s = self.engine.now
@@ -117,7 +121,7 @@ class Task:
         if self.waits_for is not None:
             self.waits_for.task = None
         with contextlib.suppress(GeneratorExit, StopIteration, StopAsyncIteration):
-            self._step.throw(GeneratorExit())
+            self._begun().throw(GeneratorExit())
         self.forsake()
         self.engine.end(self)
 
