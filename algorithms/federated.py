@@ -1,10 +1,13 @@
 """Local SGD for clients with unequal data. With `clients`, each round takes a sample of them.
 
 FedAvg, McMahan et al., AISTATS 2017, arXiv:1602.05629, Algorithm 1, with the same number of steps for all:
+
     K times:  y_i <- y_i - lr step(g_i(y_i))
     x <- x + global_rate sum_i n_i (y_i - x) / sum_i n_i          n_i: the client's samples
+
 FedProx, Li et al., MLSys 2020, arXiv:1812.06127, adds mu (y_i - x) to each gradient.
 SCAFFOLD, Karimireddy et al., ICML 2020, arXiv:1910.06378, Algorithm 1 with option II, adds c - c_i. After a round:
+
     c_i <- the mean of the round's gradients,  c <- the mean of the c_i of all clients
 """
 
