@@ -7,6 +7,7 @@ and `local` is local SGD. The time is that of the median round, so compiling doe
 that calls `done` after each round, and returns the mean model's logits.
 """
 
+import asyncio
 import copy
 import itertools
 import json
@@ -158,6 +159,7 @@ def by_pfl(work: Work, done: Done) -> Any:
             done()
             return False, Metrics()
 
+    asyncio.set_event_loop(asyncio.new_event_loop())  # pfl expects one
     FederatedAveraging().run(
         NNAlgorithmParams(len(work.rounds), 10**9, work.workers, None),
         SimulatedBackend(FederatedDataset(data_of, itertools.count().__next__), None),
