@@ -211,16 +211,18 @@ class Worker(Protocol):
     def has_work(self) -> Handle[bool]:
         """Return whether there is another mini-batch for this worker."""
 
-    def gradient(self, x: Vector, mean_over: Group | None = None) -> Handle[Vector]:
-        """Compute the gradient at x on this worker's next mini-batch.
+    def gradient(self, x: Vector, mean_over: Group | None = None, *, again: bool = False) -> Handle[Vector]:
+        """Compute the gradient at x on this worker's next mini-batch. Each mini-batch is one step of the run.
 
         With `mean_over`, average it over that group. The all-reduce overlaps with the backward pass.
+        With `again`, use the last mini-batch and its dropout masks once more. That takes time, but is no step.
         """
 
     def descend(self, x: Vector, g: Vector, prepared: bool = False) -> Vector:
         """Return x after one local optimizer step, including momentum, weight decay, clipping and the schedule.
 
-        Pass `prepared=True` if g is already clipped and includes weight decay.
+        The rate is that of the last mini-batch, however often this is called. Pass `prepared=True` if g is already
+        clipped and includes weight decay.
         """
 
     def postpone(self, g: Vector) -> Handle[LateStep] | None:

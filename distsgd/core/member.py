@@ -33,6 +33,7 @@ Buffers = dict[str, torch.Tensor]
 Attempt = Callable[[Group], Awaitable[Vector]]  # takes a compressed mean among those who are present
 MEMBERS = "members"  # in a compression's memory: those of its last mean, if workers may be absent
 GRADIENTS = "gradients"  # the name of their compressed mean
+NO_BATCH_YET = "worker.gradient(x, again=True) needs an earlier mini-batch; take the first gradient without `again`"
 FEW = 2  # a vector with at most this many numbers per worker holds statistics, such as speeds, and is not compressed
 
 
@@ -95,6 +96,7 @@ class Member(ABC):
         self.exchanges = 0
         self.gradients = 0  # mini-batches used from the queue
         self._reserved_batch: int | None = None
+        self.slot = self.rank  # the last mini-batch's owner under an equal split
         self.state: Any = None
         self.saved: Saved | None = None
         self.has_side_tasks = False
@@ -126,7 +128,7 @@ class Member(ABC):
         feedback = {of: dict(memory) for of, memory in self.error_feedback.items()}
         return {
             "state": state,
-            "counters": {"draw": self.step} | {name: getattr(self, name) for name in self.counters},
+            "counters": {"draw": self.step, "slot": self.slot} | {name: getattr(self, name) for name in self.counters},
             "optimizer": None if self.optimizer is None else self.optimizer.state_dict(),
             "buffers": self.buffers(),
             "split": self.breakdown.state(),
@@ -210,17 +212,24 @@ class Member(ABC):
     def next_batch(self) -> tuple[int, int]:
         """Take the next mini-batch. Return (slot, draw): its owner under an equal split, and its index."""
         if self.batch_queue is None:
-            if self.optimizer is not None and not self.optimizer.has_stepped:
-                self.move_schedule(self.step)  # the algorithm may read `lr` and never call `descend`
+            self.move_schedule(self.step)  # the algorithm may not have called `descend` for the last one
             self.step, self.last_lr = self.step + 1, self.lr
             return self.rank, self.step - 1
         assert self._reserved_batch is not None, "there is no work left, or has_work() was not called"
-        draw, slot = divmod(self._reserved_batch, self.size)
+        draw, self.slot = divmod(self._reserved_batch, self.size)
         self._reserved_batch, self.step = None, draw + 1
         self.gradients += 1
         self.move_schedule(draw)
         self.last_lr = self.lr
-        return slot, draw
+        return self.slot, draw
+
+    def last_batch(self) -> tuple[int, int]:
+        """Take the last mini-batch again. Return what `next_batch` did."""
+        if self.step == 0:
+            raise RunFailedError(NO_BATCH_YET)
+        if self.optimizer is not None:
+            self.optimizer.step_back()
+        return self.slot, self.step - 1
 
     def skip(self) -> None:
         self.next_batch()
@@ -244,7 +253,10 @@ class Member(ABC):
         return g if self.optimizer is None else self.optimizer.prepared(x, g, plain)
 
     def descend(self, x: Vector, g: Vector, prepared: bool = False) -> Vector:
-        return x if self.optimizer is None else self.optimizer.descend(x, g, prepared)
+        if self.optimizer is None:
+            return x
+        self.optimizer.step_back()
+        return cast("Vector", self.optimizer.descend(x, g, prepared))
 
     def postpone(self, g: Vector) -> Handle[LateStep] | None:
         return self.postponed(g, self.all_reduce)
@@ -293,16 +305,16 @@ class Member(ABC):
     def merged(self, age: int) -> None:
         self.breakdown.staleness[age] += 1
 
-    def gradient(self, x: Vector, mean_over: Group | None = None) -> Handle[Vector]:
+    def gradient(self, x: Vector, mean_over: Group | None = None, *, again: bool = False) -> Handle[Vector]:
         compresses = self.compression is not None and not self.compression.skips_gradients
         if compresses and mean_over is not None and len(mean_over.ranks) > 1:
-            return Composed(self._compressed_gradient(self.gradient(x), mean_over))
+            return Composed(self._compressed_gradient(self.gradient(x, again=again), mean_over))
         if self.dropped_a_mean:
             raise RunFailedError(
                 "worker.all_reduce(...) was called without await, so nothing was averaged; write "
                 "x = await worker.all_reduce(x, group)"
             )
-        return self.gradient_at(as_it_is(x) if self.has_side_tasks else x, mean_over)  # a side task may change x
+        return self.gradient_at(as_it_is(x) if self.has_side_tasks else x, mean_over, again)  # those may change x
 
     def all_reduce(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:
         return self.start_mean(x, group, since, of, in_place=False)
@@ -335,7 +347,7 @@ class Member(ABC):
         """Look for NaN and absurd values before a mean."""
 
     @abstractmethod
-    def gradient_at(self, x: Vector, mean_over: Group | None) -> Handle[Vector]:
+    def gradient_at(self, x: Vector, mean_over: Group | None, again: bool) -> Handle[Vector]:
         """Request a gradient without compression."""
 
     @abstractmethod

@@ -163,6 +163,8 @@ class Stream:
         self._next = 0
         self._pending: deque[tuple[Callable[[], Pixels], Sequence[int]]] = deque()
         self._leave: Callable[[], object] | None = None
+        self._is_repeated = False  # a method has asked for a batch twice in a row
+        self._last: Batch | None = None  # kept for such a method, because reading it again would drop those ahead
 
     def start(self) -> None:
         """Start the loader processes now, so that the first batch does not wait for them."""
@@ -171,6 +173,16 @@ class Stream:
             self.readers.wait_until_ready()
 
     def __call__(self, draw: int) -> Batch:
+        is_last = draw == self._next - 1
+        self._is_repeated |= is_last
+        if not self._is_repeated:
+            return self._read(draw)
+        if self._last is None or not is_last:
+            self._last = self._read(draw)
+        inputs, labels = self._last
+        return inputs.clone(), labels.clone()  # a model may change its input
+
+    def _read(self, draw: int) -> Batch:
         with self.readers.lock:
             self._join()
             for _ in range(self._next, min(draw, self._next + len(self._pending))):  # the worker has skipped these

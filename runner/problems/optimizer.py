@@ -60,7 +60,8 @@ class LocalOptimizer:
         self.scheduler, self.paced = scheduler(schedule, self.optimizer, span), paced
         self._needs_hooks = not isinstance(self.scheduler, Factors)  # torch's schedulers must see the first step
         self.steps = 0  # the position in the schedule
-        self.has_stepped = False
+        self._taken_lr: float | None = None  # of the step that has advanced the schedule, until the next `go_to`
+        self._next_lr: float | None = None  # set while the schedule has gone back by that step
         self.overwrites_x = False  # set for a method that never reads the old x
         if has_torch_step:  # a user's optimizer may write to its parameter before the first step
             self._let_go()
@@ -193,10 +194,23 @@ class LocalOptimizer:
         self.parameter.data = self.parameter.new_empty(1).expand(length or len(self.parameter))
 
     def count_step(self) -> None:
-        self.has_stepped = True
         if not self.paced:
+            self._taken_lr = self.lr
+            self._advance()
+
+    def step_back(self) -> None:
+        """Undo the schedule's advance since the last `go_to`, for another step on the same mini-batch."""
+        if self._taken_lr is not None:
+            self._next_lr, self.optimizer.param_groups[0]["lr"] = self.lr, self._taken_lr
+            self._taken_lr = None
+            self.steps -= 1
+
+    def _advance(self) -> None:
+        if self._next_lr is None:
             self.scheduler.step()
-            self.steps += 1
+        else:  # torch's schedulers cannot go back, so the scheduler is there already
+            self.optimizer.param_groups[0]["lr"], self._next_lr = self._next_lr, None
+        self.steps += 1
 
     def forget(self) -> None:
         """Reset the optimizer's state, such as momentum."""
@@ -214,23 +228,25 @@ class LocalOptimizer:
 
     @without_compiler()
     def state_dict(self) -> dict[str, Any]:
-        counters = {"steps": self.steps, "has_stepped": self.has_stepped}
+        counters = {"steps": self.steps, "taken_lr": self._taken_lr, "next_lr": self._next_lr}
         return {"optimizer": self.optimizer.state_dict(), "schedule": self.scheduler.state_dict(), **counters}
 
     @without_compiler()
     def load_state_dict(self, saved: dict[str, Any]) -> None:
         self.optimizer.load_state_dict(saved["optimizer"])
         self.scheduler.load_state_dict(saved["schedule"])
-        self.steps, self.has_stepped = saved["steps"], saved.get("has_stepped", True)
+        self.steps, self._taken_lr, self._next_lr = saved["steps"], saved.get("taken_lr"), saved.get("next_lr")
+        if self._next_lr is not None:  # the scheduler has set the rate of its own position
+            self.optimizer.param_groups[0]["lr"] = saved["optimizer"]["param_groups"][0]["lr"]
 
     def go_to(self, step: int) -> None:
         """Advance the schedule to a later step."""
+        self._taken_lr = None
         if self.steps < step:
             # Torch's schedulers warn that the optimizer has not stepped. Other workers took those steps.
             with warnings.catch_warnings(action="ignore", category=UserWarning):
                 while self.steps < step:
-                    self.scheduler.step()
-                    self.steps += 1
+                    self._advance()
 
     def begin_again(self, step: int) -> None:
         """Reset the optimizer's state and advance the schedule to a later step."""

@@ -34,5 +34,12 @@ class EvaluationSteps:
         """Return the step of the next evaluation."""
         return min(self.at(self.until(step) + 1), self.last)
 
+    def is_passed(self, before: int, step: int) -> bool:
+        """Return whether an update from one step to another has reached an evaluation other than the last.
+
+        An update with several mini-batches may go beyond it, and is evaluated where it ends.
+        """
+        return self.after(before) <= step < self.last
+
     def is_due(self, step: int) -> bool:
         return self.after(step - 1) == step

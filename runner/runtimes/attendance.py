@@ -54,8 +54,8 @@ class Attendance:
                 if back and self._member.step < self._member.draws:
                     await self._hand_over(source, back, shares_optimizer(algorithm))
 
-    def gradient(self, x: Vector, mean_over: Group | None = None) -> Composed[Vector]:
-        return Composed(self._gradient(x, mean_over))
+    def gradient(self, x: Vector, mean_over: Group | None = None, *, again: bool = False) -> Composed[Vector]:
+        return Composed(self._gradient(x, mean_over, again))
 
     def all_reduce(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:
         if (since is None and of != SPEEDS) or not self._member.overlaps_means:
@@ -74,13 +74,14 @@ class Attendance:
             self._member.error_feedback.clear()
         return self._member.postponed(g[:], self.all_reduce)
 
-    async def _gradient(self, x: Vector, group: Group | None) -> Vector:
-        present = None if group is None else await self._vote(group, ahead=1)
+    async def _gradient(self, x: Vector, group: Group | None, again: bool) -> Vector:
+        present = None if group is None else await self._vote(group, ahead=0 if again else 1)
         with self._counting_exchanges():
             if self._is_away() if present is None else self._member.rank not in present.ranks:  # its vote is binding
-                self._member.next_batch()
+                if not again:
+                    self._member.next_batch()
                 return torch.zeros_like(x)
-            return await self._worker.gradient(x, mean_over=present)
+            return await self._worker.gradient(x, mean_over=present, again=again)
 
     async def _mean(self, x: Vector, group: Group, since: Vector | float | None, of: str) -> Vector:
         present = await self._vote(group)

@@ -47,6 +47,15 @@ def _downpour_decays(config: Settings) -> bool:
     return uses(config, "distsgd.algorithms.downpour.Downpour") and decays(config) and not decoupled(config)
 
 
+def _downpour_lags(config: Settings) -> bool:
+    if config.timing_only or config.shares_work or not uses(config, "distsgd.algorithms.downpour.Downpour"):
+        return False
+    schedule = config["schedule"]
+    warms_up = schedule.get("warmup_epochs") or schedule.get("warmup_steps")
+    is_constant = schedule["_target_"] == "distsgd.runner.schedules.Constant" and not warms_up
+    return config.algorithm.get("n_fetch") != 1 and not is_constant
+
+
 def _evaluated_late(config: Settings) -> bool:
     return config.launcher.simulated and config.shares_work and not config.timing_only and evaluates_meanwhile(config)
 
@@ -99,6 +108,7 @@ CORRECTIONS: tuple[Correction, ...] = (
     Correction("evaluated_late", "evaluations waited for the slowest virtual worker to end its step", _evaluated_late),
     Correction("sparseloco_rule", "SparseLoCo overshot where its workers agreed", _has_no_rule),
     Correction("equal_shards", "sampling.capped=true gave unequal shards, unlike the split of Lin et al.", _is_capped),
+    Correction("downpour_schedule", "the schedule of Downpour's workers stood still at each fetch", _downpour_lags),
 )
 OF_READING = {
     "text_markup": "JSON or a table was misread, for example as plain text with its markup",

@@ -1,7 +1,7 @@
 """Writes the files of stacked runs. They equal those of `recording.Recorder`, but a call covers all workers."""
 
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import numpy as np
@@ -11,6 +11,7 @@ from distsgd.runner.runs.divergence import has_diverged
 from distsgd.runner.runs.files import Row, RowWriter
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.run import write_summary
+from distsgd.runner.runtimes.stacked.script import Step
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.stacks.course import Course, Outcome
 from distsgd.runner.training import lessons
@@ -23,26 +24,38 @@ Blank = tuple[int, str, str]  # a row without its loss and its rate: the worker,
 class Timeline:
     """Follows a clock, and prepares the rows of all runs that have it. Its arrays hold time, waiting and bytes."""
 
-    def __init__(self, config: Config, steps: Iterator[np.ndarray], per_epoch: int, last: int) -> None:
+    def __init__(
+        self,
+        config: Config,
+        steps: Iterator[np.ndarray],
+        step_at: Callable[[int], Step | None],
+        per_epoch: int,
+        last: int,
+    ) -> None:
         self.config, self.steps, self.per_epoch, self.last = config, steps, per_epoch, last
+        self.step_at, self.updates = step_at, 0  # the script, and the position in it
         self.step, self.ranks = 0, np.arange(config.workers)
+        self.written_at = self.warm_at = 0  # the steps of the last row of all workers, and of the warm-up's end
         self.now = self.end = np.zeros((config.workers, 4))  # they differ if workers settle after their last step
         self.recorded = self.now.copy()
         self.warm_s = self.now[:, 0]
         self.due: list[Blank] = []
 
     def advance(self) -> None:
-        self.step += 1
         self.now = self.end = next(self.steps)
-        if self.step == self.last:
+        before, update = self.step, self.step_at(self.updates)
+        assert update is not None
+        self.step += update.batches
+        self.updates += 1
+        if self.step >= self.last:
             *_, self.end = self.now, *self.steps
-        if self.step == self.config.warmup_iterations:
-            self.warm_s = self.now[:, 0]
+        if before < self.config.warmup_iterations:
+            self.warm_s, self.warm_at = self.now[:, 0], self.step
         every = self.config.record_every
-        if self.step % (every or self.per_epoch) == 0:
-            ranks = self.ranks
+        if self.step >= (self.written_at + every if every else (before // self.per_epoch + 1) * self.per_epoch):
+            ranks, self.written_at = self.ranks, self.step
         else:
-            ranks = self.ranks[len(self.ranks) if every else self.step % SAMPLE :: SAMPLE]
+            ranks = self.ranks[:0] if every else self.ranks[(self.step - self.ranks) % SAMPLE < self.step - before]
         self.due = self._blanks(ranks, self.now) if len(ranks) else []
         if self.due:
             self.recorded[ranks] = self.now[ranks]
@@ -72,7 +85,7 @@ class Timeline:
 
     def totals(self, diverged_at: np.ndarray) -> torch.Tensor:
         """Return what `Recorder.totals` does, for each worker."""
-        (end_s, wait_s, sent, _), draws = self.end.T, self.step - self.config.warmup_iterations
+        (end_s, wait_s, sent, _), draws = self.end.T, self.step - self.warm_at
         iteration_s = (self.now[:, 0] - self.warm_s) / draws if draws > 0 else self.now[:, 0] / self.step
         columns = end_s, iteration_s, self.step, end_s - wait_s, wait_s, 0, sent, 0, diverged_at
         return torch.from_numpy(np.stack(np.broadcast_arrays(*columns), 1))

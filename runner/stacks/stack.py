@@ -35,7 +35,7 @@ def train_stack(courses: Sequence[Course], model: Any) -> None:
             if (key := _clock_key(config)) not in timelines:
                 steps = Clock(config, task, training.script, training.step_at).steps()
                 files.callback(steps.close)
-                timelines[key] = Timeline(config, steps, task.per_epoch, training.evaluated.last)
+                timelines[key] = Timeline(config, steps, training.step_at, task.per_epoch, training.evaluated.last)
             return timelines[key]
 
         def record_of(course: Course, config: Config, folder: Any) -> Record:
@@ -80,7 +80,7 @@ def _record(training: Training, records: dict[Course, list[Record]], timer: Time
 def _save_checkpoint(training: Training, course: Course, records: list[Record]) -> None:
     saved, step = training.save(course), training.worker.progress
     for record in records if saved else ():
-        content = {**(saved or {}), "record": record.save(), "recorded": record.timeline.step}
+        content = {**(saved or {}), "record": record.save(), "recorded": record.timeline.updates}
         try:
             checkpoints.begin(record.folder, step)
             checkpoints.save(record.folder, step, 0, content)

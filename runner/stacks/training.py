@@ -76,26 +76,27 @@ class Training:
         worker, value = self.worker, None
         until = min(self._next_evaluation, self.evaluated.last) - worker.progress
         worker.steps.alone = min(_steps_alone(self.algorithm, worker.state), until)
-        step = self._run.__anext__().__await__()
+        before, step = worker.progress, self._run.__anext__().__await__()
         try:
             while True:
                 value = worker.finish(by_rows(worker.rows, step.send, value))
         except StopIteration as stop:
             worker.end_step()
-            self._after_step(stop.value)
+            self._after_step(stop.value, before)
         except StopAsyncIteration:
             if self._final is None:
                 raise NotStackableError("the method ends before the run") from None
             self.has_ended = True
             self._evaluate(*self._final, last=True)
 
-    def _after_step(self, x: Tensor) -> None:
-        worker, position = self.worker, len(self.script.steps)
-        if worker.progress != min(position, self.evaluated.last):
-            raise NotStackableError("the method does not take exactly one gradient in each step")
-        if position == 1:
+    def _after_step(self, x: Tensor, before: int) -> None:
+        worker, position = self.worker, self.worker.progress
+        batches, settles = self.script.steps[-1].batches, before >= self.evaluated.last
+        if position != before + batches or settles == bool(batches):
+            raise NotStackableError("the method does not ask for a new mini-batch in each step, and await it there")
+        if before == 0:
             self._check_generators()
-        if position == worker.progress:  # after the last step, the method may still settle
+        if not settles:
             for run, course in enumerate(self.courses):
                 if not course.has_ended:
                     course.step = position
@@ -103,7 +104,7 @@ class Training:
         if position >= self.evaluated.last:
             xs, centres = self._models(x)
             self._final = xs.clone(), None if centres is None else centres.clone()
-        elif position == self._next_evaluation:
+        elif position >= self._next_evaluation:
             self._next_evaluation = self.evaluated.after(position)
             self._evaluate(*self._models(x), last=False)
             self._shrink()

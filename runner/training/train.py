@@ -63,10 +63,12 @@ def take_steps(
 ) -> Iterator[None]:
     """Train with all processes at the same step, and yield between two steps. `parts.x` is then the iterate."""
     worker, steps = parts.worker, EvaluationSteps.of(config.evaluation.every, parts.iterations_per_epoch, config.epochs)
+    before = worker.step
     for x in parts.iterates():
         parts.x = as_it_is(x) if worker.step >= steps.last and not parts.is_predictable else x
         recorder.step()
-        if worker.step < steps.last and steps.is_due(worker.step):
+        is_due, before = steps.is_passed(before, worker.step), worker.step
+        if is_due:
             recorder.catch_up()
             with parts.paused():
                 scores = evaluate()

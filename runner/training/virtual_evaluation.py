@@ -161,6 +161,7 @@ class EvaluatedRun:
         self.steps = EvaluationSteps.of(config.evaluation.every, simulation.per_epoch, config.epochs)
         self.next_step, self.shared = self.steps.after(0), config.shares_work
         self.reached: dict[int, dict[int, Snapshot | None]] = {}  # step -> worker -> snapshot, or None if it was away
+        self.late: dict[int, int] = {}  # step -> where the update has ended that has reached it
         self.latest = {worker.rank: worker.initial() for worker in self.cluster.workers if self.shared}
         self.shards = {server.rank: server.initial() for server in self.cluster.servers}
 
@@ -171,7 +172,8 @@ class EvaluatedRun:
         while self.next_step < self.steps.last:  # a worker ran out of work before it reached this step
             self._record(self._scores(current | self._stored()))
         end_s = max(recorder.end_s for recorder in self.recorders)
-        return self.recorders[0].evaluation(self._scores(current | self._stored(), last=True), self.steps.last, end_s)
+        last = self.recorders[0].stopped_at or max(self.steps.last, *(each.step for each in self.cluster.workers))
+        return self.recorders[0].evaluation(self._scores(current | self._stored(), last=True), last, end_s)
 
     def _server_stepped(self, server: VirtualWorker, x: Tensor) -> None:
         self.shards[server.rank] = as_it_is(x)
@@ -179,12 +181,14 @@ class EvaluatedRun:
     def _worker_stepped(self, worker: VirtualWorker, x: Tensor) -> None:
         self.recorders[worker.rank].step()
         self.latest[worker.rank] = as_it_is(x) if self.shared or worker.step >= self.steps.last else x
+        due, worker.ended_step = self.steps.after(worker.ended_step), worker.step
         if self.shared:
             while self.next_step <= worker.step and self.next_step < self.steps.last:
                 self._evaluate_next(self._current())
-        elif self.next_step <= worker.step < self.steps.last and self.steps.is_due(worker.step):
+        elif self.next_step <= due <= worker.step < self.steps.last:
             snapshot = None if worker.is_away else self._snapshot(worker)
-            self.reached.setdefault(worker.step, {}).setdefault(worker.rank, snapshot)
+            self.reached.setdefault(due, {}).setdefault(worker.rank, snapshot)
+            self.late.setdefault(due, worker.step)
             self._evaluate_ready()
         elif worker.step > self.next_step and worker.rank not in self.reached.get(self.next_step, ()):
             self._evaluate_ready()  # the worker rejoined after that step, so the evaluation need not wait for it
@@ -210,13 +214,13 @@ class EvaluatedRun:
             return
         while living and self.next_step < self.steps.last:
             arrived = self.reached.get(self.next_step, {})
-            if any(worker.step <= self.next_step and worker.rank not in arrived for worker in living):
+            if any(worker.ended_step <= self.next_step and worker.rank not in arrived for worker in living):
                 return
             self._evaluate_next(self._stored())
 
     def _evaluate_next(self, snapshots: Snapshots) -> None:
         scores = self._scores(snapshots) if snapshots else {}
-        if scores and self.recorders[0].must_stop(scores, self.next_step):
+        if scores and self.recorders[0].must_stop(scores, self.late.get(self.next_step, self.next_step)):
             self.steps = replace(self.steps, last=self.next_step)  # `run` records it as the final evaluation
             self.cluster.engine.stop()
         else:
@@ -227,8 +231,9 @@ class EvaluatedRun:
         return self.evaluate(snapshots, list(self.shards.values()), last)
 
     def _record(self, scores: Row) -> None:
+        step = self.late.pop(self.next_step, self.next_step)
         if scores:
-            self.recorders[0].evaluation(scores, self.next_step, self.cluster.engine.now)
+            self.recorders[0].evaluation(scores, step, self.cluster.engine.now)
         self.reached.pop(self.next_step, None)
         self.next_step = self.steps.after(self.next_step)
 

@@ -39,8 +39,6 @@ class Inner:
     `stay_inside` holds the ranks of this worker, if workers have their own gradients and weights.
     """
 
-    has_stepped = True
-
     def __init__(
         self,
         optimizers: Sequence[optim.Optimizer],

@@ -121,11 +121,11 @@ class ProcessWorker(RealWorker):
 
     # -- computing -------------------------------------------------------------------------------------------------
 
-    def gradient_at(self, x: Vector, mean_over: Group | None) -> GradientRequest:
-        return GradientRequest(x, lambda: self._gradient(x, mean_over))
+    def gradient_at(self, x: Vector, mean_over: Group | None, again: bool) -> GradientRequest:
+        return GradientRequest(x, lambda: self._gradient(x, mean_over, again))
 
-    def _gradient(self, x: Vector, mean_over: Group | None) -> Vector:
-        slot, draw = self.next_batch()
+    def _gradient(self, x: Vector, mean_over: Group | None, again: bool) -> Vector:
+        slot, draw = self.last_batch() if again else self.next_batch()
         number = draw if self.batch_queue is None else draw * self.size + slot
         self._order_followers(number, x)
         return self._gradient_of(x, number, mean_over)

@@ -22,6 +22,11 @@ class Step(NamedTuple):
     calls: tuple[Call, ...]
     under_way: tuple[int, ...]  # the ages in steps of what has not been awaited at its end
 
+    @property
+    def batches(self) -> int:
+        """The number of new mini-batches that it asks for."""
+        return sum(call[0] == "gradient" for call in self.calls)
+
 
 def layout_of(x: Tensor | float) -> Layout:
     """Describe a matrix by one of its rows."""
@@ -114,8 +119,8 @@ async def replay(
                 case "await", age:
                     await handles.pop(started - age)
                     continue
-                case "gradient", size:
-                    handle = worker.gradient(blank(whole), size and worker.adjacent(size))
+                case "gradient" | "again" as kind, size:
+                    handle = worker.gradient(blank(whole), size and worker.adjacent(size), again=kind == "again")
                 case "mean", layout, size, since, of:
                     handle = worker.all_reduce(blank(layout), worker.adjacent(size), since and blank(since), of)
                 case "mix", layouts, number, in_turns:

@@ -14,7 +14,7 @@ from distsgd.algorithms.topology import Graph, Mixing
 from distsgd.algorithms.worker import Group, LateStep, Payload
 from distsgd.core.handles import Ready
 from distsgd.core.layers import placed
-from distsgd.core.member import GRADIENTS, Client
+from distsgd.core.member import GRADIENTS, NO_BATCH_YET, Client
 from distsgd.core.seeds import stream_seed
 from distsgd.core.torch_shortcuts import version
 from distsgd.core.vectors import refuse_changed
@@ -97,6 +97,7 @@ class StackedWorker:
         self.size = learners[0].config.workers
         self.rows, self.everyone = self.size * len(learners), Group(tuple(range(self.size)))
         self.steps = Steps(learners, plan.model, plan.in_place)
+        self._optimizers = [optimizer for each in learners for optimizer in each.optimizers]
         self.layers = placed(learners[0].replicas.problem.layers)
         self.needs_since = learners[0].compressor is not None
         self.progress, self.rate_taken = 0, 0.0
@@ -208,8 +209,8 @@ class StackedWorker:
                 refuse_changed(x, seen)
             handle.number = None
         match handle.kind, *matrices(handle.terms, self.rows):
-            case "gradient", x, size:
-                value = vectors(self._gradient(x, size))
+            case "gradient" | "again" as kind, x, size:
+                value = vectors(self._gradient(x, size, kind == "again"))
             case "mix", x, number:
                 mixed = self._gossip(number).mixed
                 value = vectors(tuple(map(mixed, x)) if isinstance(x, tuple) else mixed(x))
@@ -231,17 +232,22 @@ class StackedWorker:
     # -- gradients and steps ---------------------------------------------------------------------------------------
 
     @on_matrices
-    def gradient(self, x: Tensor, mean_over: Group | None = None) -> Started:
+    def gradient(self, x: Tensor, mean_over: Group | None = None, *, again: bool = False) -> Started:
         size = None if mean_over is None else self._size_of(mean_over)
-        return self._start(("gradient", size), "gradient", x, size, reads=[x])
+        kind = "again" if again else "gradient"
+        return self._start((kind, size), kind, x, size, reads=[x])
 
-    def _gradient(self, x: Tensor, size: int | None) -> Tensor | Deferred:
+    def _gradient(self, x: Tensor, size: int | None, again: bool) -> Tensor | Deferred:
         self._settle_gradient()
-        if not self.learners[0].optimizers[0].has_stepped:  # the method may read `lr` and never call `descend`
-            for optimizer in (optimizer for each in self.learners for optimizer in each.optimizers):
+        if not again:
+            for optimizer in self._optimizers:  # the method may not have called `descend` for the last mini-batch
                 optimizer.go_to(self.progress)
-        self._deferred = Deferred(x, self.progress, version(x))
-        self.progress, self.rate_taken = self.progress + 1, self.learners[0].lr
+            self.progress, self.rate_taken = self.progress + 1, self.learners[0].lr
+        elif self.progress:
+            self._step_back()
+        else:
+            raise NotStackableError(NO_BATCH_YET)
+        self._deferred = Deferred(x, self.progress - 1, version(x))
         if size is None and self.plan.defers:
             return self._deferred
         g = self.steps.gradient(self._deferred)
@@ -256,14 +262,19 @@ class StackedWorker:
 
     @on_matrices
     def descend(self, x: Tensor, g: Tensor | Deferred, prepared: bool = False) -> Tensor:
+        self._step_back()
         return self.steps.descend(x, g, prepared)
+
+    def _step_back(self) -> None:
+        for optimizer in self._optimizers:
+            optimizer.step_back()
 
     @on_matrices
     def prepared(self, x: Tensor, g: Tensor | Deferred, plain: bool = False) -> Tensor:
         return self.steps.prepared(x, g, plain)
 
     def forget(self) -> None:
-        for optimizer in (optimizer for each in self.learners for optimizer in each.optimizers):
+        for optimizer in self._optimizers:
             optimizer.forget()
 
     @on_matrices

@@ -152,7 +152,7 @@ class Mishaps:
         worker.breakdown.wait_s += self.engine.now - self.dead.pop(worker.rank)
         missed = range(worker.exchanges + 1, peer.exchanges + 1)
         self.skipped.setdefault(worker.rank, []).append(missed)
-        worker.step, worker.exchanges = peer.draw, peer.exchanges
+        worker.step, worker.ended_step, worker.exchanges = peer.draw, peer.draw, peer.exchanges
         worker.mailbox = {key: (None, at) for key, (_, at) in worker.mailbox.items() if key[1] > peer.exchanges}
         if worker.optimizer is not None:
             worker.optimizer.begin_again(peer.draw)

@@ -37,24 +37,24 @@ class Owner(Protocol):
     def cluster(self) -> Hardware: ...
     @property
     def is_paused(self) -> bool: ...
-    def begin_gradient(self, x: Vector) -> tuple[Work, float]: ...
+    def begin_gradient(self, x: Vector, again: bool) -> tuple[Work, float]: ...
     def join(self, kind: str, handle: ReducedGradient | Reduction, overlaps: bool = False) -> Collective: ...
 
 
 class Gradient(Pending[Vector]):
     """The gradient of a worker with one GPU. It starts when it is awaited, and computes for `seconds`."""
 
-    __slots__ = ("begun_s", "due_s", "paused_s", "seconds", "version", "work", "worker", "x")
+    __slots__ = ("again", "begun_s", "due_s", "paused_s", "seconds", "version", "work", "worker", "x")
 
-    def __init__(self, worker: Owner, x: Vector) -> None:
+    def __init__(self, worker: Owner, x: Vector, again: bool) -> None:
         super().__init__()
-        self.worker, self.x, self.version = worker, x, version(x)
+        self.worker, self.x, self.version, self.again = worker, x, version(x), again
         self.paused_s = 0.0  # the length of the pauses that are already counted as waiting
 
     def begin(self) -> None:
         refuse_changed(self.x, self.version)
         self.begun_s = self.worker.engine.now
-        self.work, self.seconds = self.worker.begin_gradient(self.x)
+        self.work, self.seconds = self.worker.begin_gradient(self.x, self.again)
         self.go_on(self.seconds)
 
     def go_on(self, seconds: float) -> None:
@@ -118,8 +118,8 @@ class ReducedGradient(AveragedGradient):
 
     __slots__ = ("collective", "group")
 
-    def __init__(self, worker: Owner, x: Vector, group: Group) -> None:
-        super().__init__(worker, x)
+    def __init__(self, worker: Owner, x: Vector, again: bool, group: Group) -> None:
+        super().__init__(worker, x, again)
         self.group = group
 
     def go_on(self, seconds: float) -> None:

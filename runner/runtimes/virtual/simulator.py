@@ -103,6 +103,7 @@ class VirtualWorker(Member):
         self.cluster, self.engine, self.x0 = cluster, cluster.engine, x0
         self.task: Task | None = None  # None while the worker is dead
         self.side_tasks: list[Task] = []
+        self.ended_step = 0  # `step` at the end of its last update, or at its return
         self.codec: CodecClock | None = None  # None if compression takes no time
         # Gradients
         self.processes = range(rank * cluster.gpus_per_worker, (rank + 1) * cluster.gpus_per_worker)
@@ -162,14 +163,14 @@ class VirtualWorker(Member):
         has_batch = self.step < self.draws if self.batch_queue is None else self.reserve_batch()
         return TRUE if has_batch else FALSE
 
-    def gradient_at(self, x: Vector, mean_over: Group | None) -> Gradient:
+    def gradient_at(self, x: Vector, mean_over: Group | None, again: bool) -> Gradient:
         if mean_over is not None and len(mean_over.ranks) > 1:
-            return ReducedGradient(self, x, mean_over)
-        return Gradient(self, x) if self.cluster.gpus_per_worker == 1 else AveragedGradient(self, x)
+            return ReducedGradient(self, x, again, mean_over)
+        return Gradient(self, x, again) if self.cluster.gpus_per_worker == 1 else AveragedGradient(self, x, again)
 
-    def begin_gradient(self, x: Vector) -> tuple[Work, float]:
-        """Start computing on the next mini-batch. Return the computation and its duration in virtual seconds."""
-        slot, draw = self.next_batch()
+    def begin_gradient(self, x: Vector, again: bool) -> tuple[Work, float]:
+        """Start computing on a mini-batch. Return the computation and its duration in virtual seconds."""
+        slot, draw = self.last_batch() if again else self.next_batch()
         work = self.cluster.source.begin(x, self.processes, slot, draw)
         seconds = self.cluster.seconds_of(self.rank, draw if self.batch_queue is None else self.gradients)
         return work, seconds + self.codec.left_s if self.codec else seconds
