@@ -277,6 +277,14 @@ class Worker(Protocol):
     def forget(self) -> None:
         """Reset the local optimizer's state, such as its momentum. The schedule continues."""
 
+    def record(self, **values: float | Tensor) -> None:
+        """Note numbers for tables and figures. Each evaluation takes the mean of the workers' latest ones.
+
+        Pass a tensor as it is, because `float` waits for a GPU and needs the event engine. A user's loop ignores them.
+
+        >>> worker.record(drift=(x - mean).norm())
+        """
+
     def merged(self, age: int) -> None:
         """Record the staleness of a value that was just merged: its age in steps or updates."""
 

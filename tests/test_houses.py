@@ -58,9 +58,9 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "request": "machine data runs report configuration",
     "plan": "machine data runs report configuration request",
     "stacked_model": "",
-    "runtimes": "data",
+    "runtimes": "data runs",
     "runtimes.elastic": "",
-    "runtimes.real": "cluster runtimes.elastic",
+    "runtimes.real": "cluster runtimes runtimes.elastic",
     "runtimes.virtual": "cluster runtimes",
     "runtimes.stacked": "data runtimes",
     "training": "machine data runs cluster emulation configuration stacked_model runtimes runtimes.real "

@@ -93,7 +93,7 @@ class Run:
         import pandas as pd
 
         run = self._read()
-        rows, problem = stored.read_evaluations(run)
+        rows, problem = stored.read_evaluations(run, from_start=True)
         if problem and run.summary is not None and not run.timing_only:
             warnings.warn(problem, stacklevel=2)
         rows = [without_scores(row) if has_diverged(row) else row for row in rows]

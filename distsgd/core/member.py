@@ -302,6 +302,11 @@ class Member(ABC):
         """Rejoin training."""
         self.is_away = False
 
+    def record(self, **values: float | torch.Tensor) -> None:  # noqa: B027 - a user's loop has no evaluations
+        """See `runner.runtimes.noting`, also for `measure`."""
+
+    def measure(self, g: Vector) -> None: ...  # noqa: B027
+
     def merged(self, age: int) -> None:
         self.breakdown.staleness[age] += 1
 
@@ -399,7 +404,9 @@ class Member(ABC):
         g = await gradient
         self.check(g, group, 0.0, GRADIENTS)
         in_place = self.memory.reuses and (not isinstance(g, torch.Tensor) or self.memory.may_overwrite(g))
-        return await self._compressed_mean(GRADIENTS, g, group, None, in_place)
+        mean = await self._compressed_mean(GRADIENTS, g, group, None, in_place)
+        self.measure(mean)
+        return mean
 
     async def _compressed_mean(
         self, kind: str, x: Any, group: Group, since: Since = None, in_place: bool = False

@@ -20,7 +20,7 @@ Scale = StrEnum("Scale", ["log", "linear"])
 X = StrEnum("X", figures.X_AXES)  # type: ignore[misc]
 Y = StrEnum("Y", list(QUANTITIES))  # type: ignore[misc]
 _X = f"The x axis: {', '.join(X)}, or any other setting, such as lr, topology or sampling.alpha."
-_Y = f"The y axis: {', '.join(Y)}, or any value of a table, such as steps_to_target."
+_Y = f"The y axis: {', '.join(Y)}, or any value of a table, such as steps_to_target or one that a method records."
 _BY = "The settings that name a line. Any other that would mix runs is added."
 _PANELS = "Draw one panel for each value of these settings."
 _TARGET = "Draw the time, bytes or steps to reach this top-1 (0 to 1), or this loss of text or a quadratic."
@@ -62,7 +62,6 @@ def plot(
         require(picture in (None, output.suffix[1:]), "--output", output, f"disagrees with --format {picture}")
     inches = None if size is None else parse_size(size)
     x_limits, y_limits = _parse_limits("--xlim", xlim), _parse_limits("--ylim", ylim)
-    figures.check_axes(x, y)
     runs = options.read(results_dir, experiment, where, stand_ins=True)
     y = figures.y_for_target(runs, y, target)
 

@@ -106,7 +106,7 @@ class View:
     def words(self, evaluation: Row | None = None) -> str:
         """Return the progress line for the latest step, or for an evaluation."""
         place = evaluation or self.evaluating or self.row
-        if not place:
+        if not place or not place["step"]:
             return "starting"
         parts = [f"epoch {place['epoch']:.{1 if float(self.every).is_integer() else 2}f}/{round(self.epochs, 2):g}"]
         if self.in_steps:
@@ -221,7 +221,7 @@ def _poll(progress: Progress, run: RunFolder, view: View, task: TaskID, done: th
         if first != rows.path:
             rows = Tail(first, new_only=True, last_bytes=LAST_ROWS_BYTES)
         evaluated, trained = evaluations.new(), rows.new()  # in this order, because a rank writes its rows first
-        for evaluation in evaluated:
+        for evaluation in (each for each in evaluated if each["step"]):
             view.trained([row for row in trained if row["step"] <= evaluation["step"]])
             trained = [row for row in trained if row["step"] > evaluation["step"]]
             view.evaluated(evaluation)

@@ -7,11 +7,12 @@ from dataclasses import KW_ONLY, dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.report.formats import csv_lines
+from distsgd.runner.runs import own_values
 from distsgd.runner.runs.differences import differing
 from distsgd.runner.runs.divergence import has_diverged, without_scores
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.runs.metrics import NOT_IN_ALL_RUNS, SCORES, score_key, why_missing
+from distsgd.runner.runs.metrics import METRICS, NOT_IN_ALL_RUNS, SCORES, score_key, why_missing
 from distsgd.runner.runs.order import Key, grouped
 from distsgd.runner.runs.run import COUNTS, Run, own_scores, read_evaluations
 
@@ -52,8 +53,9 @@ def csv_of(runs: Sequence[Run]) -> tuple[str, list[str]]:
     The last columns are the other settings in which the runs differ.
     """
     trained, problems = _with_evaluations(runs)
-    recorded = dict.fromkeys(key for _, rows in trained for row in rows[:1] for key in row)
+    recorded = dict.fromkeys(key for _, rows in trained for row in rows[-1:] for key in row)
     scores = [*_EVALUATION_COLUMNS, *(key for key in recorded if key.startswith(tuple(NOT_IN_ALL_RUNS)))]
+    scores += own_values.names_in(run.summary for run, _ in trained)
     settings = [key for key in differing([run.settings for run, _ in trained]) if key not in _RUN_COLUMNS]
     lines: list[list[object]] = [[*_RUN_COLUMNS, *scores, *settings]]
     for run, rows in trained:
@@ -72,13 +74,20 @@ def mean_curves(labelled: Sequence[Row], by: Sequence[str], value: str) -> tuple
     usable = []
     for (run, rows), labels in zip(trained, labelled, strict=True):
         if any(row.get(value) is not None for row in rows):
-            usable.append(labels | {"rows": rows})
+            usable.append(labels | {"rows": [row for row in rows if _has_point(row, value)]})
         elif rows:
             problems.append(f"{RunFolder(run.folder).evaluations_file}: contains no {value}{reason}")
     if not usable:
         raise LookupError(f"no finished run has recorded {value}{reason}")
     curves = [_with_tails(key, group, value) for key, group in grouped(usable, by).items()]
     return curves, [*dict.fromkeys(problems)]  # a run may be in several panels
+
+
+def _has_point(row: Row, value: str) -> bool:
+    """A method's values begin when it records them. A distance of 0 at the start would not fit a logarithmic axis."""
+    if row["epoch"] == 0:
+        return row.get(value) is not None and not (value.startswith("consensus") and row[value] == 0)
+    return value in row or value in METRICS
 
 
 def _with_tails(key: Key, runs: list[Row], value: str) -> Curve:
@@ -141,6 +150,7 @@ def top1_curve(run: Run) -> tuple[Heights, str | None]:
 def rising_curves(run: Run, judged_by: str | None, *against: str) -> tuple[list[Heights], str | None]:
     """Return the score against each given key, and what is wrong with the file. A loss is negated, so that it rises."""
     rows, problem = _complete_evaluations(run)
+    rows = [row for row in rows if row["epoch"] > 0]  # nothing is reached without training
     key, sign = score_key(judged_by, run.values.get("evaluated_model")), -1 if judged_by == "loss" else 1
     curves = [[(_finite_or_nan(row.get(x)), sign * _finite_or_nan(row.get(key))) for row in rows] for x in against]
     return [[] if problem else [(x, y) for x, y in curve if not math.isnan(x + y)] for curve in curves], problem
@@ -204,7 +214,7 @@ def scored_evaluations(run: Run) -> tuple[list[Row], str | None]:
 
 def _complete_evaluations(run: Run) -> tuple[list[Row], str | None]:
     """Read the evaluations, and estimate the bytes that they lack."""
-    rows, problem = read_evaluations(run)
+    rows, problem = read_evaluations(run, from_start=True)
     epochs, last = run.values.get("epochs") or 0, rows[-1]["epoch"] if rows else 0
     for row in rows:
         if row.get("bytes_sent") is None and epochs:  # older runs recorded only the total

@@ -20,6 +20,7 @@ from distsgd.runner.report.quantities import TIMINGS, Y_AXES, has_curve, quantit
 from distsgd.runner.report.sheets import sheet_of
 from distsgd.runner.report.trade import SO_FAR, draw_fronts
 from distsgd.runner.report.unfinished import left_out
+from distsgd.runner.runs import own_values
 from distsgd.runner.runs.files import write_output
 from distsgd.runner.runs.metrics import TO_A_TARGET, over_a_run
 from distsgd.runner.runs.order import unknown_name
@@ -50,7 +51,7 @@ def draw(
     """
     import matplotlib as mpl
 
-    check_axes(x, y)
+    check_axes(x, y, own_values.names_in(run.summary for run in runs))
     require(not ends or x in SO_FAR, "--ends", ..., "plots final scores against a cost", f"add --x {', '.join(SO_FAR)}")
     require(target is not None or y not in TO_A_TARGET, "--y", y, "needs a target", "add one, such as --target 0.8")
     if x is None and y is not None and not has_curve(y):
@@ -114,10 +115,10 @@ def y_for_target(runs: Sequence[Run], y: str | None, target: float | None) -> st
     return y
 
 
-def check_axes(x: str | None, y: str | None) -> None:
-    """Refuse a pair of axes that cannot be drawn."""
-    if y is not None and over_a_run(y)[0] not in Y_AXES:
-        raise unknown_name("--y", y, Y_AXES)
+def check_axes(x: str | None, y: str | None, recorded: Sequence[str] = ()) -> None:
+    """Refuse a pair of axes that cannot be drawn. The runs' methods have `recorded` values of their own."""
+    if y is not None and over_a_run(y)[0] not in (known := (*recorded, *Y_AXES)):
+        raise unknown_name("--y", y, known)
     require(x != "staleness" or y is None, "--y", y, "--x staleness draws a histogram", "leave --y out")
     require(y != "time_split" or x in (None, "nodes", *SO_FAR), "--y", y, "has bars against nodes", "leave --x out")
     if x in SO_FAR and y is not None and not has_curve(y):

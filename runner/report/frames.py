@@ -20,6 +20,7 @@ from distsgd.runner.report.derived import (
 )
 from distsgd.runner.report.over_a_run import value_of
 from distsgd.runner.report.unfinished import StandIn, completed, stand_in
+from distsgd.runner.runs import own_values
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.finding import configured_values
 from distsgd.runner.runs.metrics import (
@@ -64,7 +65,7 @@ SETTINGS = (
     *("method", "algorithm", "variant", "nodes", "workers", "seed", "identity", *SHOWN, *_IF_NEEDED),
     *("time_as_for", "scale", "provenance", "shards", "tuned", "trial"),
 )
-_NO_SETTINGS = ("status", "group", "staleness", "run", "inapplicable", "tuned_lr", "error")  # columns of a frame
+_NO_SETTINGS = ("status", "group", "staleness", "run", "inapplicable", "tuned_lr", "error", "recorded")  # in a frame
 _ONLY_IF_SHARED = ("nodes", "global_batch_size", "settings", "sampling", "topology", "optimizer")
 _PHRASES = {
     "experiment": "experiment {}",
@@ -259,7 +260,7 @@ def shown_scores(runs: Iterable[Row]) -> list[str]:
 
 def check_keys(option: str, keys: Sequence[str] | None, frame: Frame, also: Iterable[str] = ()) -> None:
     """Refuse a key that is neither a setting of these runs nor in `also`."""
-    allowed = set(frame.columns) - {*_NO_SETTINGS, *METRICS} | {*also}
+    allowed = set(frame.columns) - {*_NO_SETTINGS, *METRICS, *own_values.names_in(records(frame))} | {*also}
     for key in keys or ():
         if key not in allowed:
             error = unknown_name(option, key, allowed)

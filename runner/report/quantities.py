@@ -44,8 +44,9 @@ Y_AXES = (*QUANTITIES, *(key for key in METRICS if key not in QUANTITIES))
 
 
 def has_curve(y: str) -> bool:
-    """Return whether each evaluation records it. Anything else has one value per run."""
-    return over_a_run(y)[0] == y and y.startswith(("top1", "top5", "error", *LOSSES))
+    """Return whether evaluations record it, as they do a method's own values. Anything else has one value per run."""
+    is_score = y.startswith(("top1", "top5", "train_top1", "gradient_norm", "error", *LOSSES))
+    return over_a_run(y)[0] == y and (is_score or y not in Y_AXES)
 
 
 def quantity_of(y: str, frame: Frame) -> Quantity:

@@ -16,6 +16,7 @@ from distsgd.runner.report.over_a_run import notes_on
 from distsgd.runner.report.provenance import with_provenance
 from distsgd.runner.report.spreading import once_each, spread, spread_note
 from distsgd.runner.report.unfinished import reason_of, status_of, why
+from distsgd.runner.runs import own_values
 from distsgd.runner.runs.differences import differing
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.metrics import EVALUATED, METRICS, TO_A_TARGET, header_of, metric_of, score_key, why_missing
@@ -304,7 +305,7 @@ def _default_values(frame: Frame) -> list[str]:
     if frames.all_have_optimum(frame):
         return [key for key in ("loss", "distance_to_optimum", "iterations", "bytes_sent") if key in frame]
     usual = *frames.shown_scores(runs), *speeds, *_DEFAULT_VALUES, "present_share", "steps_lost", "time_lost_s"
-    values = [key for key in usual if any(run.get(key) is not None for run in runs)]
+    values = [key for key in (*usual, *own_values.names_in(runs)) if any(run.get(key) is not None for run in runs)]
     return [*values, "staleness_mean"] if any((run.get("staleness_mean") or 0) > 0 for run in runs) else values
 
 

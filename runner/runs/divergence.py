@@ -6,7 +6,7 @@ from itertools import takewhile
 from typing import Any
 
 LOST = ("loss_mean_model", "consensus_distance", "consensus_distance_max")  # these are null after divergence
-SCORES = ("top1", "top5", "loss", "train_loss", "distance_to_optimum")  # the keys of scores begin with these
+SCORES = ("top1", "top5", "loss", "train_loss", "train_top1", "distance_to_optimum")  # their keys begin with these
 
 
 def has_diverged(scores: Mapping[str, Any]) -> bool:
@@ -21,7 +21,7 @@ def has_diverged(scores: Mapping[str, Any]) -> bool:
 def without_scores(values: Mapping[str, Any]) -> dict[str, Any]:
     """Set all scores to NaN. A diverged network always predicts class 0, and that accuracy would look like a result."""
     scores = {key for key, value in values.items() if key.startswith(SCORES) and value is not None}
-    scores |= {*LOST, "loss_centre", "train_loss", "distance_to_optimum"}
+    scores |= {*LOST, "loss_centre", "train_loss", "distance_to_optimum", "gradient_norm"}
     return {key: math.nan if key in scores else value for key, value in values.items()}
 
 

@@ -41,5 +41,9 @@ class EvaluationSteps:
         """
         return self.after(before) <= step < self.last
 
+    def is_reached(self, step: int) -> bool:
+        """Return whether an evaluation is due at this step, or the run has gone beyond its last."""
+        return self.after(step - 1) <= step
+
     def is_due(self, step: int) -> bool:
         return self.after(step - 1) == step

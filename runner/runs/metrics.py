@@ -29,6 +29,8 @@ METRICS = {
     "top5_centre": Metric("top-5, centre (%)", "accuracy"),
     "loss": Metric("loss (nats)", "number"),  # of the run's evaluated model
     "train_loss": Metric("training loss", "number"),  # of that model on training samples
+    "train_top1": Metric("training top-1 (%)", "accuracy"),
+    "gradient_norm": Metric("gradient norm", "number"),  # of a worker's mini-batch gradient in the evaluated step
     "distance_to_optimum": Metric("distance to the optimum", "number"),
     "perplexity": Metric("perplexity", "number"),
     "bits_per_byte": Metric("bits per byte", "number"),
@@ -75,6 +77,10 @@ TO_A_TARGET = {"time_to_target_s", "bytes_to_target", "steps_to_target"}  # thes
 NOT_IN_ALL_RUNS = {
     "train_loss": "evaluation.train_samples=0 measures no training loss, and earlier versions did not record it; "
     "repeat their command without that setting, or with rerun=true",
+    "train_top1": "it needs classes and evaluation.train_samples above 0, and earlier versions did not record it; "
+    "repeat older runs with rerun=true",
+    "gradient_norm": "problem=none has no gradients, and earlier versions did not record it; "
+    "repeat older runs with rerun=true",
     "top5": "top-5 needs images of more than 5 classes, and earlier versions did not record it; "
     "repeat older runs with rerun=true",
     "distance_to_optimum": "only problem=quadratic and problem=consensus have a known optimum; use loss for the others",
@@ -82,7 +88,18 @@ NOT_IN_ALL_RUNS = {
 """Why a run may lack a value, and what to do."""
 LOSSES = ("loss", "train_loss", "perplexity", "bits_per_byte", "distance_to_optimum", "consensus_distance")
 """The beginnings of the keys whose values fall as a run learns."""
-_HIGHER_IS_BETTER = ("top1", "top5", "samples_per", "images_per", "tokens_per", "tflops", "mfu", "speedup", "scaling")
+_HIGHER_IS_BETTER = (
+    "top1",
+    "top5",
+    "train_top1",
+    "samples_per",
+    "images_per",
+    "tokens_per",
+    "tflops",
+    "mfu",
+    "speedup",
+    "scaling",
+)
 _LOWER_IS_BETTER = (*LOSSES, "error", *TO_A_TARGET, "epoch_time_s", "training_time_s", "iteration_time_s", "bytes_sent")
 SCORES = (
     *("top1_mean_model", "top1_workers_mean", "top1_workers_std", "top1_centre", "loss_mean_model"),
@@ -154,7 +171,7 @@ def score_written(judged_by: str | None, value: float, places: int = 2) -> str:
 
 
 def metric_of(key: str) -> Metric:
-    """Look up a metric. A value that an algorithm adds to its summary is shown as a plain number."""
+    """Look up a metric. A value that a method records is shown as a plain number."""
     name, count = over_a_run(key)
     if name != key:
         title, bracket, unit = metric_of(name).header.partition(" (")

@@ -14,7 +14,7 @@ from distsgd.core.conf.secrets import is_exposed
 from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.core.text import read_text
 from distsgd.runner.machine.locks import deserted, lock_file
-from distsgd.runner.runs import configured
+from distsgd.runner.runs import configured, own_values
 from distsgd.runner.runs.differences import settings_in_file
 from distsgd.runner.runs.divergence import diverged_since, has_diverged, without_scores
 from distsgd.runner.runs.files import Row, json_or_problem, write_json
@@ -31,7 +31,7 @@ NEVER_STARTED = "stopped before its processes started; the same command runs it 
 COUNTS = ("nodes", "gpus_per_node", "workers", "batch_size", "global_batch_size", "seed")
 _TEXTS = (
     *("algorithm", "variant", "settings", "experiment", "topology", "dataset", "model", "problem", "launcher"),
-    *("clock", "cluster", "cost", "failures", "time_as_for", "batch_norm", "evaluated_model", "judged_by"),
+    *("clock", "cluster", "cost", "failures", "time_as_for", "batch_norm", "evaluated_model", "judged_by", "recorded"),
 )
 _OPTIONAL_TEXTS = ("optimizer", "schedule", "sampling", "precision", "data", *PROVENANCE)
 _SUMMARISED = (
@@ -113,6 +113,7 @@ class Run:
     def _results(self, summary: Row) -> Row:
         """Add the scores of the evaluated model, and the keys that older summaries lack."""
         values: Row = {"problem": "none" if self.timing_only else "supervised"} | rates_of(summary) | summary
+        values |= own_values.with_nans(summary)
         typed = re.search(r"problem\.(?:dtype|autocast)=(float64|bfloat16)", summary.get("settings") or "")
         values.setdefault("precision", typed[1] if typed else "float32")
         if values.get("data") == "digits" and values.get("dataset"):  # the option that a user's dataset has replaced
@@ -146,7 +147,7 @@ def own_scores(values: Row, settings: Row | None = None) -> Row:
     if (top5 := score_key("top5", settings.get("evaluated_model"))) in values:
         found["top5"] = values[top5]
     if not has_accuracy(settings):
-        found["top1"] = None
+        found |= {"top1": None} | {key: None for key in ("train_top1",) if key in values}
     if has_optimum(settings):
         found["train_loss"] = values.get("train_loss", found["loss"])  # such a problem holds nothing out
     elif (
@@ -160,10 +161,11 @@ def own_scores(values: Row, settings: Row | None = None) -> Row:
     return found
 
 
-def read_evaluations(run: Run) -> tuple[list[Row], str | None]:
+def read_evaluations(run: Run, *, from_start: bool = False) -> tuple[list[Row], str | None]:
     """Return the valid evaluations in order, and what is wrong with the file. The last row of each epoch counts.
 
     A finished run has all its evaluations or none, because a part of them would give a wrong time to a target.
+    Only curves begin `from_start`, with the scores of the initial model.
     """
     path = RunFolder(run.folder).evaluations_file
     try:
@@ -183,7 +185,7 @@ def read_evaluations(run: Run) -> tuple[list[Row], str | None]:
         problem = f"line {shorten(skipped)} is not an evaluation"
     if run.summary is not None and (problem := problem or _mismatch(rows, run.summary)):
         rows = []
-    return rows, problem and f"{path}: {problem}"
+    return [row for row in rows if from_start or row["epoch"] > 0], problem and f"{path}: {problem}"
 
 
 def _mismatch(rows: list[Row], summary: Row) -> str | None:
@@ -201,7 +203,7 @@ def _mismatch(rows: list[Row], summary: Row) -> str | None:
 
 def write_summary(folder: Path, summary: Row) -> None:
     """Finish a run. Its evaluations must be on the disk, and are counted so that a loss of some can be noticed."""
-    rows, _ = read_evaluations(Run(folder, "", "running"))
+    rows, _ = read_evaluations(Run(folder, "", "running"), from_start=True)
     write_json(RunFolder(folder).summary_file, summary | {"evaluation_count": len(rows)})
 
 

@@ -108,14 +108,18 @@ class Record:
         if blanks:
             self._fill(blanks, outcome)
         if outcome.scores is not None:
-            time_s, _, sent, _ = timeline.end.T
-            scores = outcome.scores | {"bytes_sent": round(self.config.gpus_per_worker * sent.sum() / len(sent))}
-            self._track("iterate", has_diverged(scores))
-            self.evaluations.write(
-                timeline.position() | {"time_s": round(float(time_s.max()), 6), "clock": "virtual"} | scores
-            )
+            scores = self.evaluation(outcome.scores)
             if outcome.ending is not None:
                 self._finish(scores, outcome.ending)
+
+    def evaluation(self, scores: Row) -> Row:
+        """Record the scores at the timeline's current step. Return them with the bytes that were sent until then."""
+        time_s, _, sent, _ = self.timeline.end.T
+        scores = scores | {"bytes_sent": round(self.config.gpus_per_worker * sent.sum() / len(sent))}
+        self._track("iterate", has_diverged(scores))
+        place = self.timeline.position() | {"time_s": round(float(time_s.max()), 6), "clock": "virtual"}
+        self.evaluations.write(place | scores)
+        return scores
 
     def _fill(self, blanks: list[Blank], outcome: Outcome) -> None:
         losses = outcome.losses[outcome.first_row : outcome.first_row + self.config.workers].tolist()

@@ -35,7 +35,7 @@ def _one_by_one(courses: Sequence[Course], xs: Tensor, centres: Tensor | None, l
         centre = None if centres is None else centres[run]
         buffers = ([*map(copied, every[at : at + lanes])] for at in range(0, course.config.ranks, lanes))
         snapshots = {
-            rank: Snapshot(x, own, centre, 0) for rank, (x, own) in enumerate(zip(xs[run], buffers, strict=True))
+            rank: Snapshot(x, own, centre, 0, {}) for rank, (x, own) in enumerate(zip(xs[run], buffers, strict=True))
         }
         with course.evaluating():
             rows.append(course.evaluator.evaluate(snapshots, [], last))
@@ -54,7 +54,7 @@ class _Together:
         config = self.config
         means, distances = _means_and_distances(xs)
         shown = centres if centres is not None and config.evaluated_model == "centre" else means
-        table = distances.new_zeros(*distances.shape, 16)  # see `evaluation.packed`
+        table = distances.new_zeros(*distances.shape, 17)  # see `evaluation.packed`
         table[..., 0] = distances
         if last or config.evaluation.own == "always":
             table[..., [1, 2, 3, 11]] = self._scores(courses, xs)
@@ -62,7 +62,7 @@ class _Together:
         if centres is not None:
             table[:, :1, [8, 9, 10, 13]] = self._scores(courses, centres[:, None])
         if len(self.scored.training):
-            table[:, :1, 14:] = self._scores(courses, shown[:, None], are_trained=True)[..., 1:3]
+            table[:, :1, 14:] = self._scores(courses, shown[:, None], are_trained=True)[..., :3]
         rows = folded(table.cpu(), 1)
         if isinstance(self.model, StackedSquares):
             spread = distances.square().mean(1) if config.evaluated_model == "workers" else 0.0

@@ -44,6 +44,9 @@ def train_stack(courses: Sequence[Course], model: Any) -> None:
             )
 
         records = {course: [record_of(course, *run) for run in course.runs] for course in courses}
+        for course, scores in () if saved else zip(courses, training.score_start(), strict=True):
+            for record in records[course]:
+                record.evaluation(scores)
         for _ in range(saved.get("recorded", 0)):
             timeline_of(config).advance()
         _record(training, records, Timer(config.checkpoint_every_s))

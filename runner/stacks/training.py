@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from itertools import zip_longest
 from typing import Any, cast
 
+import torch
 from torch import Tensor
 from torch.utils._pytree import tree_leaves, tree_map_only
 
@@ -19,6 +20,7 @@ from distsgd.runner.cluster import make
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.graphs import make_graph
 from distsgd.runner.problems.randomness import states_of_generators
+from distsgd.runner.runs import own_values
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runtimes.stacked.rows import NotStackableError, by_rows, has_rows, matrices, vectors
@@ -41,8 +43,8 @@ class Training:
         graph = make_graph(config, self.algorithm, config.workers, per_epoch)
         length = per_epoch, configs.iterations(config, per_epoch)
         uses = steps_in_place(self.algorithm), only_descends(self.algorithm)
-        self.plan = Plan(make.workers_per_node(config), *length, graph, model, *uses)
         self.evaluated = EvaluationSteps.of(config.evaluation.every, per_epoch, config.epochs)
+        self.plan = Plan(make.workers_per_node(config), *length, graph, model, *uses, self.evaluated.is_reached)
         self.has_ended, self._attributes = False, _attributes(self.algorithm)
         self._final: tuple[Tensor, Tensor | None] | None = None
         self._generators = states_of_generators()
@@ -51,12 +53,19 @@ class Training:
             courses[0].load(saved["course"])
         self._begin(courses, saved and saved["method"])
 
+    def score_start(self) -> list[Row]:
+        """Return the scores of each course before its first step."""
+        starts = (each.replicas.problem.start_of(rank) for each in self.courses for rank in range(self.worker.size))
+        xs = torch.stack([*starts]).unflatten(0, (-1, self.worker.size))
+        return self.scorer(self.courses, xs, xs[:, 0] if hasattr(self.algorithm, "centre") else None, False)
+
     def _begin(self, courses: Sequence[Course], method: dict[str, Any] | None) -> None:
         self.courses = courses
         self.worker = worker = StackedWorker(courses, self.plan, self.script)
         if method:
             is_matrix = iter(method["is_matrix"])
             state = tree_map_only(Tensor, lambda each: vectors(each) if next(is_matrix) else each, method["state"])
+            state, worker.recorded = state if method.get("has_values") else (state, {})
             worker.state, worker.resumes, worker.staleness = decode(state), True, Counter(method["staleness"])
             worker.progress, worker.rate_taken = method["progress"]
             for handle in instances_in(worker.state, Started):
@@ -118,11 +127,17 @@ class Training:
 
     def _evaluate(self, xs: Tensor, centres: Tensor | None, last: bool) -> None:
         self._check_generators()
+        noted, size = self.worker.noted(), self.worker.size
+
+        def recorded(run: int) -> Row:
+            own = {name: numbers[run * size : (run + 1) * size] for name, numbers in noted.items()}
+            return {} if self.courses[run].lesson else own_values.means(own)  # a lesson's scores have them
 
         def scores(runs: list[int], last: bool) -> list[Row]:
             some = runs if len(runs) < len(xs) else slice(None)
             models = xs[some], None if centres is None else centres[some]
-            return self.scorer([self.courses[run] for run in runs], *models, last) if runs else []
+            rows = self.scorer([self.courses[run] for run in runs], *models, last) if runs else []
+            return [row | recorded(run) for run, row in zip(runs, rows, strict=True)]
 
         busy = [run for run, course in enumerate(self.courses) if not course.has_ended]
         ending: dict[int, Row] = {}
@@ -158,7 +173,7 @@ class Training:
         """Return the method's state in these runs, or None if it cannot be copied."""
         worker = self.worker
         try:
-            state = encode(worker.state) if self._has_state_in_one_place() else None
+            state = (encode(worker.state), worker.recorded) if self._has_state_in_one_place() else None
         except TypeError:
             state = None
         tensors = [each for each in tree_leaves(state) if isinstance(each, Tensor)]
@@ -177,6 +192,7 @@ class Training:
 
         return {
             "state": tree_map_only(Tensor, cut, state),
+            "has_values": True,  # some checkpoints lack the recorded ones
             "is_matrix": [*map(has_rows, tensors)],
             "progress": (worker.progress, worker.rate_taken),
             "staleness": dict(worker.staleness),

@@ -64,14 +64,17 @@ def check(study: Study) -> None:
             if name not in known and not (takes_any_setting and frames.is_configured(name)):
                 raise file_error(study.name, f"{where}: {name}: is unknown", nearest(name, known))
 
+    recorded = _maybe_recorded(study)
     for key in study.table:
-        known = {"values": [*METRICS], "sort": [*METRICS, *frames.SETTINGS]}.get(key, [*frames.SETTINGS])
+        known = {"values": [*METRICS, *recorded], "sort": [*METRICS, *recorded, *frames.SETTINGS]}.get(
+            key, [*frames.SETTINGS]
+        )
         check_names(f"table: {key}", _names_in(study.table, key), known)
     if study.target is None and (need_one := TO_A_TARGET & {*study.table.get("values", [])}):
         raise file_error(study.name, f"table: values: {min(need_one)}: needs a target", "add one, such as target: 0.8")
     allowed = {
         "x": [*dict.fromkeys([*figures.X_AXES, *frames.SETTINGS])],
-        "y": [*Y_AXES],
+        "y": [*Y_AXES, *recorded],
         "by": [*frames.SETTINGS],
         "published": ["sgp", "slowmo"],
     }
@@ -92,9 +95,18 @@ def check(study: Study) -> None:
                 raise file_error(study.name, f"figures: where: {condition}: must be key=value, such as nodes=4")
             check_names("figures: where", [condition.partition("=")[0]], frames.SETTINGS)
         try:
-            figures.check_axes(figure.get("x"), figure.get("y"))
+            figures.check_axes(figure.get("x"), figure.get("y"), recorded)
         except ValueError as error:
             raise file_error(study.name, f"figures: {error}") from error
+
+
+def _maybe_recorded(study: Study) -> list[str]:
+    """Return the values that a study names, if a user's method may record them. Only its runs can tell."""
+    lines = [*study.common.values(), *(line for lines in study.lines.values() for line in lines)]
+    has_own_file = any((folder / "algorithm").is_dir() for folder in study.folders)
+    if not (has_own_file or any(re.search(r"algorithm[\w.]*=\S*\w[:.][A-Z]", line) for line in lines)):
+        return []
+    return [*_names_in(study.table, "values"), *(name for figure in study.figures for name in _names_in(figure, "y"))]
 
 
 def _names_in(options: Mapping[str, Any], key: str) -> list[str]:

@@ -16,12 +16,14 @@ from distsgd.core.real.messages import Post
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import HaltedError
 from distsgd.runner.machine.halting import SIGNALS
+from distsgd.runner.runs import own_values
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runtimes.gradients import copied
+from distsgd.runner.runtimes.noting import Values
 from distsgd.runner.runtimes.real.consistent_cut import Cut, wait_until_quiet
 from distsgd.runner.training.checkpointing import Checkpointer
-from distsgd.runner.training.evaluation import Evaluator, gather
+from distsgd.runner.training.evaluation import Evaluator, gather, gather_json
 
 
 class Snapshot(TypedDict):
@@ -29,6 +31,7 @@ class Snapshot(TypedDict):
     time_s: float
     buffers: dict[str, Tensor]
     bytes_sent: int
+    recorded: Values
 
 
 class AsynchronousTraining:
@@ -37,17 +40,20 @@ class AsynchronousTraining:
     def __init__(self, checkpointer: Checkpointer, steps: EvaluationSteps) -> None:
         self.checkpointer, self.steps = checkpointer, steps
         self.parts, self.config, self.recorder = checkpointer.parts, checkpointer.config, checkpointer.recorder
-        self.x: Tensor = checkpointer.saved.pop("x", self.parts.problem.x0)
-        saved = checkpointer.saved.pop("epochs", {"kept": {}, "next_end": steps.after(0)})
+        self.x: Tensor = checkpointer.saved.pop("x", self.parts.worker.own_part(self.parts.problem.x0))
+        saved = checkpointer.saved.pop("epochs", {"kept": {}, "next_end": 0})
         self.next_step: int = saved["next_end"]  # the next step to evaluate
         self.snapshots: dict[int, Snapshot] = saved["kept"]
         for snapshot in self.snapshots.values():
             snapshot["x"] = snapshot["x"].cpu()  # the checkpoint was loaded onto the training device
             snapshot.setdefault("bytes_sent", 0)  # checkpoints of release 1 lack it
+            snapshot.setdefault("recorded", {})
 
     def run(self, evaluator: Evaluator) -> Row:
         """Train, then evaluate all snapshots. Return the final scores."""
         worker = self.parts.worker
+        if self.next_step == 0:
+            self._take_snapshot(0)["time_s"] = 0.0
         self.checkpointer.start_clock()
         if worker.post is None:
             self._follow()
@@ -108,9 +114,8 @@ class AsynchronousTraining:
     def _take_snapshot(self, step: int) -> Snapshot:
         """Store the current state for all evaluations that are due by `step`, except the final one."""
         x, buffers = as_it_is(self.x.cpu()), copied(self.parts.problem.buffers())
-        now = Snapshot(
-            x=x, time_s=self.parts.clock.now(), buffers=buffers, bytes_sent=self.parts.worker.breakdown.bytes_sent
-        )
+        sent, recorded = self.parts.worker.breakdown.bytes_sent, self.parts.worker.recorded
+        now = Snapshot(x=x, time_s=self.parts.clock.now(), buffers=buffers, bytes_sent=sent, recorded=recorded)
         while self.next_step <= min(step, self.steps.last - 1):
             self.snapshots[self.next_step] = now
             self.next_step = self.steps.after(self.next_step)
@@ -128,14 +133,19 @@ class AsynchronousTraining:
         mesh, problem, snapshot = self.parts.mesh, self.parts.problem, self.snapshots[step]
         x, is_last = snapshot["x"], step == self.steps.last
         centre = self._gather_centre(x).to(problem.device) if mesh.servers else None
-        if self.recorder is None:  # a server only contributes its shard
+        served = {name: float(value) for name, value in snapshot["recorded"].items() if mesh.is_server}
+        served = own_values.averaged(gather_json(served).values())
+        if self.recorder is None:  # a server only contributes its shard and its values
             return {}
         if mesh.inside is not None:  # only the first process of a worker has the parameters
             x = mesh.broadcast(x.clone(), mesh.process_of(mesh.worker), mesh.inside)
         for name, buffer in problem.buffers().items():
             buffer.copy_(snapshot["buffers"][name])
         self.recorder.evaluating(step)
-        scores = evaluator.evaluate(x.to(problem.device), centre, is_last, snapshot["bytes_sent"])
+        scores = evaluator.evaluate(
+            x.to(problem.device), centre, is_last, snapshot["bytes_sent"], recorded=snapshot["recorded"]
+        )
+        scores |= served
         times = gather([snapshot["time_s"]], mesh.training)
         # With shared mini-batches, the centre's snapshot dates from when the first worker reached the step.
         is_early = self.config.shares_work and not is_last and self.config.evaluated_model == "centre"

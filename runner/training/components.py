@@ -37,6 +37,7 @@ from distsgd.runner.runtimes.real.modelled import Modelled
 from distsgd.runner.runtimes.real.processes import ProcessWorker
 from distsgd.runner.settings.config import iterations
 from distsgd.runner.settings.schema import Config
+from distsgd.runner.training.evaluation import measured_steps
 from distsgd.runner.training.proportions import whole_bytes
 
 
@@ -95,7 +96,9 @@ class Parts:
     def centre(self) -> Vector | None:
         """This worker's copy of the centre variable, if the method has one."""
         centre = getattr(self.algorithm, "centre", None)
-        return None if centre is None else centre(self.worker.state)
+        if centre is None:
+            return None
+        return centre(self.worker.state) if self.worker.step else self.x
 
     @contextmanager
     def paused(self) -> Iterator[None]:
@@ -159,6 +162,7 @@ def assemble(
         modelled=modelled,
     )
     worker.clients_at = Shards(sampler, mesh.workers, len(dataset.train_labels))
+    worker.is_measured = measured_steps(config, per_epoch)
     worker.compress(compression, algorithm)
     worker.use_memory(algorithm, config.offload)
     if steps_in_place(algorithm):

@@ -6,7 +6,7 @@ The processes of a worker share the test set to score its model, and all process
 
 import json
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing
 from typing import Any
 
@@ -23,13 +23,23 @@ from distsgd.runner.data.scored import Scored
 from distsgd.runner.problems.pieces import pieces_of
 from distsgd.runner.problems.problem import Problem, Score
 from distsgd.runner.problems.randomness import kept_generators
+from distsgd.runner.runs import own_values
+from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row, finite
 from distsgd.runner.runtimes.gradients import copied
+from distsgd.runner.runtimes.noting import Values
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.saving import Keep, Weights
 
 RECALIBRATION_BATCHES = 20
 NOT_SCORED = Score(correct=0, loss=0.0, samples=0)
+
+
+def measured_steps(config: Config, per_epoch: int) -> Callable[[int], bool]:
+    """Return whether an evaluation may show a step's gradient. If workers can miss steps, it may show any."""
+    if config.asynchronous or config.failures["plan"] or config.is_elastic:
+        return lambda _: True
+    return EvaluationSteps.of(config.evaluation.every, per_epoch, config.epochs).is_reached
 
 
 class Everyone:
@@ -84,10 +94,12 @@ class Evaluator:
         last: bool = False,
         bytes_sent: int = 0,
         is_away: bool | None = None,
+        recorded: Values | None = None,
     ) -> Row:
         """Score this worker's parameters `x`, their mean over workers, and the `centre`, all of shape (d,).
 
         A worker that `is_away` is left out. Pass None in runs where workers never pretend to leave.
+        The result also has the mean of the values that the workers have `recorded`.
         """
         mesh, peers = self.mesh, self.peers or Everyone(self.mesh, is_away)
         x = x.to(self.problem.device)  # with `offload`, the iterate may be in host memory
@@ -97,6 +109,7 @@ class Evaluator:
         own = self._score(x if last or self.own_always else None, mesh.local_rank, mesh.per_worker)
         own_buffers = copied(self.problem.buffers())
         mean = torch.empty_like(x)
+        noted = json.dumps({name: float(value) for name, value in (recorded or {}).items()}).encode()
         while True:  # if a worker fails meanwhile, start again without it
             processes, distances = peers.processes(), []
             for piece in pieces_of(len(x)):  # a whole vector of float64 would take twice the model's memory
@@ -113,12 +126,16 @@ class Evaluator:
             self.problem.look_at(x)  # or the model would keep the mean
             for name, buffer in self.problem.buffers().items():
                 buffer.copy_(own_buffers[name])
-            table = peers.table(packed(_joined(distances), bytes_sent, own, averaged, central, trained))
-            if [*table] == processes:
-                rows = torch.stack([*table.values()])
+            table = peers.table([*packed(_joined(distances), bytes_sent, own, averaged, central, trained), len(noted)])
+            notes = peers.table([*noted.ljust(int(max(row[-1] for row in table.values())))])  # a number for each byte
+            if [*table] == [*notes] == processes:
+                rows, of_workers = torch.stack([*table.values()])[:, :-1], [*notes.values()][:: mesh.per_worker]
                 folded = fold(rows, mesh.per_worker, peers.counted)
                 spread = spread_of(rows, mesh.per_worker, peers.counted) if self.shows_workers else 0.0
-                return folded | to_optimum(self.problem, shown, spread)
+                values = (
+                    json.loads(bytes(of_workers[at].int().tolist())) for at in peers.counted or range(len(of_workers))
+                )
+                return folded | to_optimum(self.problem, shown, spread) | own_values.averaged(values)
 
     def _score(self, x: Tensor | None, part: int, parts: int) -> Score:
         if x is None:
@@ -160,7 +177,7 @@ def partial_scores(
 def packed(distance: float, bytes_sent: int, own: Score, averaged: Score, centre: Score, trained: Score) -> list[float]:
     """Pack one process's share of an evaluation into a row for `fold`."""
     top5 = own.in_top5, averaged.in_top5, centre.in_top5
-    return [*scores(distance, own, averaged, bytes_sent), *_sums(centre), *top5, trained.loss, trained.samples]
+    return [*scores(distance, own, averaged, bytes_sent), *_sums(centre), *top5, *_sums(trained)]
 
 
 def _sums(score: Score) -> tuple[float, float, float]:
@@ -200,7 +217,7 @@ def of_centre(correct: float, loss: float, samples: float) -> Row:
 
 
 def fold(table: Tensor, per_worker: int, there: Sequence[int] | None = None) -> Row:
-    """Combine the `partial_scores` of all processes, float64 (processes, 16) in rank order, into one evaluation."""
+    """Combine the `partial_scores` of all processes, float64 (processes, 17) in rank order, into one evaluation."""
     return folded(table[None], per_worker, there)[0]
 
 
@@ -223,7 +240,8 @@ def folded(tables: Tensor, per_worker: int, there: Sequence[int] | None = None) 
 def _named(of_workers: list[float], of_mean: list[float], centre: list[float], rest: list[float]) -> Row:
     distance, largest, bytes_sent, *own = of_workers
     top1, deviation, loss, own_top5 = own or (None, None, None, None)
-    (correct, mean_loss, samples), (_, mean_top5, centre_top5, train_loss, train_samples) = of_mean, rest
+    correct, mean_loss, samples = of_mean
+    _, mean_top5, centre_top5, train_correct, train_loss, train_samples = rest
     row: Row = {
         "top1_mean_model": correct / samples,
         "top1_workers_mean": top1,
@@ -236,7 +254,7 @@ def _named(of_workers: list[float], of_mean: list[float], centre: list[float], r
         "bytes_sent": round(bytes_sent),
     }
     if train_samples:
-        row["train_loss"] = finite(train_loss / train_samples)
+        row |= {"train_loss": finite(train_loss / train_samples), "train_top1": train_correct / train_samples}
     if not math.isnan(mean_top5):
         row |= {"top5_mean_model": mean_top5 / samples, "top5_workers_mean": own_top5}
         row |= {"top5_centre": centre_top5 / centre[2]} if centre[2] else {}

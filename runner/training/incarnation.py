@@ -131,7 +131,8 @@ class Incarnation:
         checkpoints.complete(folder, step, restarts=self._restarts, **({"by_time": True} if by_time else {}))
 
     def _evaluate(self, last: bool = False) -> Row:
-        return self.evaluator.evaluate(self.parts.x, self.parts.centre, last, self.worker.breakdown.bytes_sent)
+        parts, sent = self.parts, self.worker.breakdown.bytes_sent
+        return self.evaluator.evaluate(parts.x, parts.centre, last, sent, recorded=self.worker.recorded)
 
     def _log(self, text: str) -> None:
         """One of several machines also shows this on its terminal."""
@@ -244,6 +245,7 @@ class Incarnation:
             "optimizer": worker.optimizer.state_dict() if shares_optimizer(self.parts.algorithm) else None,
             "buffers": worker.buffers(),
             "split": worker.breakdown.state(),
+            "recorded": worker.recorded,
             "recorder": self.recorder.state(),
             "clock_s": self.parts.clock.now(),
             "evaluations": self.history.text,
@@ -302,6 +304,7 @@ class Incarnation:
         else:
             worker.optimizer.load_state_dict(saved["optimizer"])
         worker.breakdown.load(saved["split"])
+        worker.recorded = {name: float(value) for name, value in saved.get("recorded", {}).items()}
         self.history.load(saved["evaluations"])
         self.recorder.load(saved["recorder"])
         self.parts.clock.restart(saved["clock_s"])

@@ -6,6 +6,7 @@ import torch
 from torch import Tensor
 
 from distsgd.runner.problems.precision import precision_on
+from distsgd.runner.runs import own_values
 from distsgd.runner.runs.files import Row, finite
 from distsgd.runner.runs.throughput import throughput
 from distsgd.runner.settings import config as configs
@@ -89,6 +90,7 @@ def summarise(
         **({"own_loss": config.problem.loss["_target_"]} if config.problem.loss else {}),
         **({"tokens": tokens} if tokens else {}),
         **final,
+        **own_values.listed(final),
         "diverged_at": None if diverged_at is None else int(diverged_at),
         "training_time_s": training_s,
         "epoch_time_s": None if iteration_s is None else iteration_s * per_epoch,

@@ -63,7 +63,9 @@ def take_steps(
 ) -> Iterator[None]:
     """Train with all processes at the same step, and yield between two steps. `parts.x` is then the iterate."""
     worker, steps = parts.worker, EvaluationSteps.of(config.evaluation.every, parts.iterations_per_epoch, config.epochs)
-    before = worker.step
+    if (before := worker.step) == 0:
+        with parts.paused():
+            record(evaluate())
     for x in parts.iterates():
         parts.x = as_it_is(x) if worker.step >= steps.last and not parts.is_predictable else x
         recorder.step()
@@ -86,10 +88,10 @@ def _train_synchronously(checkpointer: Checkpointer, evaluator: Evaluator) -> Ro
     def evaluate(last: bool = False) -> Row:
         recorder.evaluating()
         is_away = None if parts.attendance is None else worker.is_away
-        return evaluator.evaluate(parts.x, parts.centre, last, worker.breakdown.bytes_sent, is_away)
+        return evaluator.evaluate(parts.x, parts.centre, last, worker.breakdown.bytes_sent, is_away, worker.recorded)
 
     def record(scores: Row) -> None:
-        recorder.evaluation(scores, time_s=None if parts.attendance is None else parts.clock.stopped_s)
+        recorder.evaluation(scores, time_s=parts.clock.stopped_s if parts.attendance and worker.step else None)
         dist.barrier()  # otherwise waiting for the slowest evaluation would count as training time
 
     if "x" in checkpointer.saved:

@@ -14,9 +14,11 @@ from distsgd.runner.data.sampling import Limited
 from distsgd.runner.data.scored import Scored
 from distsgd.runner.problems.problem import Score
 from distsgd.runner.problems.randomness import kept_generators
+from distsgd.runner.runs import own_values
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runtimes.gradients import copied
+from distsgd.runner.runtimes.noting import Values
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
 from distsgd.runner.stacked_model.model import StackedModel
 from distsgd.runner.training.evaluation import (
@@ -24,6 +26,7 @@ from distsgd.runner.training.evaluation import (
     RECALIBRATION_BATCHES,
     fold,
     mean_in_order,
+    measured_steps,
     packed,
     partial_scores,
     spread_of,
@@ -45,6 +48,7 @@ class Snapshot:
     buffers: list[Buffers]  # for each of its GPUs
     centre: Tensor | None
     bytes_sent: int  # per GPU
+    recorded: Values
 
 
 Snapshots = dict[int, Snapshot]  # by worker
@@ -94,7 +98,8 @@ class Evaluator:
             self.keep(Weights(shown, buffers))
         table = torch.tensor(rows, dtype=torch.float64)
         spread = spread_of(table, self.gpus_per_worker) if self.shows_workers else 0.0
-        return fold(table, self.gpus_per_worker) | to_optimum(self.replicas.problem, shown, spread)
+        recorded = own_values.averaged(workers[rank].recorded for rank in sorted(workers))
+        return fold(table, self.gpus_per_worker) | to_optimum(self.replicas.problem, shown, spread) | recorded
 
     def _own_scores(self, workers: Snapshots, gpus: list[tuple[int, int]], xs: list[Tensor]) -> list[Score]:
         """Score each GPU's part of the test set with its worker's model. After a mean, many models are equal."""
@@ -159,14 +164,18 @@ class EvaluatedRun:
         self.simulation, self.evaluate, self.recorders = simulation, evaluate, recorders
         self.cluster, config = simulation.cluster, simulation.config
         self.steps = EvaluationSteps.of(config.evaluation.every, simulation.per_epoch, config.epochs)
-        self.next_step, self.shared = self.steps.after(0), config.shares_work
+        self.next_step, self.shared = 0, config.shares_work
         self.reached: dict[int, dict[int, Snapshot | None]] = {}  # step -> worker -> snapshot, or None if it was away
         self.late: dict[int, int] = {}  # step -> where the update has ended that has reached it
         self.latest = {worker.rank: worker.initial() for worker in self.cluster.workers if self.shared}
         self.shards = {server.rank: server.initial() for server in self.cluster.servers}
+        is_measured = measured_steps(config, simulation.per_epoch)
+        for worker in self.cluster.workers:
+            worker.is_measured = is_measured
 
     def run(self) -> Row:
         """Return the final scores."""
+        self._record(self._scores({worker.rank: self._start_of(worker) for worker in self.cluster.workers}))
         self.simulation.run(self._worker_stepped, self._evaluate_ready, self._server_stepped)
         current = self._current()
         while self.next_step < self.steps.last:  # a worker ran out of work before it reached this step
@@ -193,11 +202,17 @@ class EvaluatedRun:
         elif worker.step > self.next_step and worker.rank not in self.reached.get(self.next_step, ()):
             self._evaluate_ready()  # the worker rejoined after that step, so the evaluation need not wait for it
 
+    def _start_of(self, worker: VirtualWorker) -> Snapshot:
+        centre = worker.initial() if hasattr(self.simulation.algorithm, "centre") else None
+        return Snapshot(worker.initial(), self.cluster.source.buffers_of(worker.processes), centre, 0, {})
+
     def _snapshot(self, worker: VirtualWorker) -> Snapshot:
         get_centre = getattr(self.simulation.algorithms[worker.rank], "centre", None)
         centre = None if get_centre is None else as_it_is(get_centre(worker.state))
         buffers = self.cluster.source.buffers_of(worker.processes)
-        return Snapshot(as_it_is(self.latest[worker.rank]), buffers, centre, worker.breakdown.bytes_sent)
+        return Snapshot(
+            as_it_is(self.latest[worker.rank]), buffers, centre, worker.breakdown.bytes_sent, worker.recorded
+        )
 
     def _current(self) -> Snapshots:
         present = [worker for worker in self.cluster.workers if worker.task is not None and not worker.is_away]
@@ -228,7 +243,8 @@ class EvaluatedRun:
 
     def _scores(self, snapshots: Snapshots, last: bool = False) -> Row:
         self.recorders[0].evaluating(self.next_step)
-        return self.evaluate(snapshots, list(self.shards.values()), last)
+        served = own_values.averaged(server.recorded for server in self.cluster.servers)
+        return self.evaluate(snapshots, list(self.shards.values()), last) | served
 
     def _record(self, scores: Row) -> None:
         step = self.late.pop(self.next_step, self.next_step)

@@ -82,7 +82,9 @@ def test_an_update_is_evaluated_where_it_ends(tmp_path):
         ("algorithm=downpour algorithm.budget=equal algorithm.n_fetch=2", range(0, 20, 2)),
     ],
 )
-@pytest.mark.parametrize("schedule", ["schedule.warmup_epochs=0", "schedule=torch.optim.lr_scheduler:CosineAnnealingLR schedule.T_max=20"])
+@pytest.mark.parametrize(
+    "schedule", ["schedule.warmup_epochs=0", "schedule=torch.optim.lr_scheduler:CosineAnnealingLR schedule.T_max=20"]
+)
 def test_each_step_has_the_rate_of_its_mini_batch(line, steps, schedule):
     words = f"launcher=simulated nodes=2 steps=20 optimizer.lr=0.1 {line} {schedule}".split()
     simulation, rates = Simulation(configure(*SMALL, *DOUBLE, *words), CPU), []

@@ -6,7 +6,7 @@ process sends its share of every message, and the receivers put the shares toget
 
 from collections.abc import Callable, Collection, Coroutine, Generator, Mapping, Sequence
 from functools import cached_property, partial
-from typing import Any, cast
+from typing import Any, ClassVar, cast
 
 import torch
 import torch.distributed as dist
@@ -55,7 +55,7 @@ class RealWorker(Member):
     """
 
     clock: TrainingClock
-    counters = ("exchanges",)
+    counters: ClassVar[tuple[str, ...]] = ("exchanges",)
 
     def __init__(
         self,

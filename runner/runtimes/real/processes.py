@@ -24,6 +24,7 @@ from distsgd.core.real.worker import OWN_BUFFERS, GradientRequest, RealWorker
 from distsgd.runner.problems.optimizer import LocalOptimizer
 from distsgd.runner.problems.problem import Problem
 from distsgd.runner.runtimes.elastic.ddp import SurvivingDDP
+from distsgd.runner.runtimes.noting import Noting
 from distsgd.runner.runtimes.real.in_place import IN_THE_MODEL, InPlaceSteps, step_in_pieces
 from distsgd.runner.runtimes.real.modelled import Modelled
 
@@ -33,7 +34,7 @@ Reducer = Any  # torch's DDP, or `SurvivingDDP`
 DONE, HOLD = -1, -2  # orders to followers: training is over; stop for a checkpoint
 
 
-class ProcessWorker(RealWorker):
+class ProcessWorker(Noting, RealWorker):
     """A worker or server on this process.
 
     `claims` is the queue of mini-batches, if the workers share one. `batches` returns the mini-batch with a given
@@ -42,6 +43,7 @@ class ProcessWorker(RealWorker):
 
     optimizer: LocalOptimizer
     problem: Problem
+    counters = (*RealWorker.counters, "recorded")
 
     def __init__(
         self,
@@ -150,6 +152,7 @@ class ProcessWorker(RealWorker):
         else:
             self.loss = self.problem.backward(x, batch, key, reducer, self._note_reduced)
             g = cast("Vector", self.problem.take_gradient()) if self.in_place is None else IN_THE_MODEL
+        self.measure((p.grad for p in self.problem.parameters if p.grad is not None) if g is IN_THE_MODEL else g)
         if self.modelled is not None:
             self.breakdown.wait_s += self.modelled.end()
         if reducer is not None:

@@ -1,6 +1,6 @@
 """A chunk is the rows that get their gradients in one pass, and then their steps while they are still in the cache."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import product
 from typing import Any, NamedTuple, Protocol
@@ -10,9 +10,11 @@ from torch import Tensor
 
 from distsgd.runner.data.dataset import side_by_side
 from distsgd.runner.problems.optimizer import LocalOptimizer
+from distsgd.runner.runtimes.noting import norm_of
 from distsgd.runner.runtimes.stacked.learner import Learner
 
 Key = tuple[int, tuple[int, int, int]]  # of dropout masks: the seed, and the worker, its process and the draw
+Measured = Callable[[int], bool]  # whether an evaluation shows the gradient of a step
 
 
 class Model(Protocol):
@@ -53,7 +55,10 @@ class _Keys(Sequence[Key]):
 class Chunk:
     """Without a `model`, it takes one gradient after the other."""
 
-    def __init__(self, first_row: int, pieces: list[Piece], model: Model | None) -> None:
+    norms: Tensor | None = None  # of its gradients in the last step that `is_measured`
+
+    def __init__(self, first_row: int, pieces: list[Piece], model: Model | None, is_measured: Measured) -> None:
+        self.is_measured = is_measured
         self.pieces, self.model = pieces, model
         self.learner, workers, _ = pieces[0]
         self.lanes = lanes = self.learner.config.gpus_per_worker
@@ -70,7 +75,7 @@ class Chunk:
 
     def gradients(self, x: Tensor, draw: int, out: Tensor, scale: Tensor | None = None) -> Tensor:
         """Return the losses. Write the gradients to `out`, or with `scale` add a multiple of each."""
-        keys = _Keys(self.processes, draw)
+        keys, is_measured = _Keys(self.processes, draw), self.is_measured(draw + 1)
         if known := self.learner.known_loss:
             if scale is None:
                 out.zero_()
@@ -80,13 +85,22 @@ class Chunk:
         elif self.lanes == 1 or self.model.is_per_sample:  # then a worker's processes can join their batches
             batch = self.batches(draw)
             inputs, labels = (each.reshape(len(x), -1, *each.shape[2:]) for each in batch) if self.lanes > 1 else batch
-            return self.model.gradients(x, inputs, labels, out, buffers=self.buffers, keys=keys, scale=scale)
+            if is_measured and scale is not None:  # a step from a stored gradient would round differently
+                buffers = {name: each.clone() for name, each in self.buffers.items()}
+                self.model.gradients(x, inputs, labels, g := torch.empty_like(x), buffers=buffers, keys=keys)
+                self.norms = norm_of(g)
+            losses = self.model.gradients(x, inputs, labels, out, buffers=self.buffers, keys=keys, scale=scale)
+            if is_measured and scale is None:
+                self.norms = norm_of(out)
+            return losses
         else:
             xs = x.repeat_interleave(self.lanes, 0)
             g = torch.empty_like(xs)
             losses = self.model.gradients(xs, *self.batches(draw), g, buffers=self.buffers, keys=keys)
         if self.lanes > 1:
             losses, g = (each.unflatten(0, (len(x), -1)).mean(1) for each in (losses, g))
+        if is_measured:
+            self.norms = norm_of(g)
         if scale is None:
             out.copy_(g)
         else:
@@ -124,7 +138,7 @@ class Chunk:
         return self._scale[1]
 
 
-def chunks_of(learners: Sequence[Learner], model: Model | None) -> list[Chunk]:
+def chunks_of(learners: Sequence[Learner], model: Model | None, is_measured: Measured) -> list[Chunk]:
     """Cut a stack into chunks. Small runs share one, if that changes no bit."""
     first = learners[0]
     pieces = [Piece(each, *own) for each in learners for own in zip(each.pieces, each.by_piece, strict=True)]
@@ -132,5 +146,5 @@ def chunks_of(learners: Sequence[Learner], model: Model | None) -> list[Chunk]:
     together = max(1, model.rows // first.config.ranks) if model and may_share else 1
     chunks: list[Chunk] = []
     for at in range(0, len(pieces), together):
-        chunks.append(Chunk(chunks[-1].rows.stop if chunks else 0, pieces[at : at + together], model))
+        chunks.append(Chunk(chunks[-1].rows.stop if chunks else 0, pieces[at : at + together], model, is_measured))
     return chunks

@@ -10,7 +10,8 @@ from torch import Tensor
 
 from distsgd.core.torch_shortcuts import version
 from distsgd.runner.problems.optimizer import LocalOptimizer, clipping_factor
-from distsgd.runner.runtimes.stacked.chunks import Chunk, Model, chunks_of
+from distsgd.runner.runtimes.noting import norm_of
+from distsgd.runner.runtimes.stacked.chunks import Chunk, Measured, Model, chunks_of
 from distsgd.runner.runtimes.stacked.learner import Learner
 from distsgd.runner.runtimes.stacked.rows import NotStackableError
 
@@ -41,10 +42,10 @@ class Steps:
 
     alone = 1
 
-    def __init__(self, learners: Sequence[Learner], model: Model | None, in_place: bool) -> None:
+    def __init__(self, learners: Sequence[Learner], model: Model | None, in_place: bool, is_measured: Measured) -> None:
         self.learners, self.first, self.in_place = learners, learners[0], in_place
         self.ahead = deque[Tensor]()  # the losses of the steps that were taken before the method asked for them
-        self.chunks = chunks_of(learners, model)
+        self.chunks = chunks_of(learners, model, is_measured)
         self.losses = self.first.replicas.problem.x0.new_zeros(0)  # of the last gradients
 
     def gradient(self, g: Tensor | Deferred) -> Tensor:
@@ -57,6 +58,17 @@ class Steps:
             g.value = out = torch.empty_like(x)
             self._with_losses(lambda chunk: chunk.gradients(x[chunk.rows], g.draw, out[chunk.rows]))
         return g.value
+
+    def norms(self) -> Tensor | None:
+        """Return the norm of each row's last measured gradient."""
+        norms = [chunk.norms for chunk in self.chunks if chunk.norms is not None]
+        return torch.cat(norms) if len(norms) == len(self.chunks) else None
+
+    def measure(self, g: Tensor, step: int) -> None:
+        """Let a mean count in place of the gradients that it was taken of."""
+        for chunk in self.chunks:
+            if chunk.is_measured(step):
+                chunk.norms = norm_of(g[chunk.rows])
 
     def descend(self, x: Tensor, g: Tensor | Deferred, prepared: bool) -> Tensor:
         if not self.first.is_plain:

@@ -18,7 +18,8 @@ from distsgd.core.member import GRADIENTS, NO_BATCH_YET, Client
 from distsgd.core.seeds import stream_seed
 from distsgd.core.torch_shortcuts import version
 from distsgd.core.vectors import refuse_changed
-from distsgd.runner.runtimes.stacked.chunks import Model
+from distsgd.runner.runtimes.noting import GRADIENT_NORM, Values, checked
+from distsgd.runner.runtimes.stacked.chunks import Measured, Model
 from distsgd.runner.runtimes.stacked.learner import Learner
 from distsgd.runner.runtimes.stacked.mixing import Gossip
 from distsgd.runner.runtimes.stacked.rows import NotStackableError, matrices, on_matrices, vectors
@@ -83,6 +84,7 @@ class Plan:
     model: Model | None
     in_place: bool
     defers: bool  # the method passes each gradient straight to `descend`
+    is_measured: Measured
 
 
 class StackedWorker:
@@ -96,12 +98,13 @@ class StackedWorker:
         self.learners, self.plan, self.script = learners, plan, script
         self.size = learners[0].config.workers
         self.rows, self.everyone = self.size * len(learners), Group(tuple(range(self.size)))
-        self.steps = Steps(learners, plan.model, plan.in_place)
+        self.steps = Steps(learners, plan.model, plan.in_place, plan.is_measured)
         self._optimizers = [optimizer for each in learners for optimizer in each.optimizers]
         self.layers = placed(learners[0].replicas.problem.layers)
         self.needs_since = learners[0].compressor is not None
         self.progress, self.rate_taken = 0, 0.0
         self.staleness = Counter[int]()  # of one worker
+        self.recorded: Values = {}
         self.state: Any = None
         self.resumes = False
         self._deferred: Deferred | None = None
@@ -190,6 +193,16 @@ class StackedWorker:
     def update(self, rule: Callable[..., Any], *vectors: Any) -> Any:
         return rule(*vectors)
 
+    def record(self, **values: float | Tensor) -> None:
+        self.recorded = {**self.recorded, **checked(values)}
+
+    def noted(self) -> dict[str, list[float]]:
+        """Return the recorded values and the gradient's norm, with a number for each row."""
+        columns = {name: matrices(value, self.rows) for name, value in self.recorded.items()}
+        if (norms := self.steps.norms()) is not None:
+            columns[GRADIENT_NORM] = norms
+        return {name: x.tolist() if isinstance(x, Tensor) else [x] * self.rows for name, x in columns.items()}
+
     def merged(self, age: int) -> None:
         self.staleness[age] += 1
 
@@ -251,9 +264,14 @@ class StackedWorker:
         if size is None and self.plan.defers:
             return self._deferred
         g = self.steps.gradient(self._deferred)
-        if size is not None and self.needs_since:
-            return self._compressed(lambda own, rows: own.gradient(g[rows], size, self.progress))
-        return g if size is None else _means(g, size)
+        if size is None:
+            return g
+        if self.needs_since:
+            mean = self._compressed(lambda own, rows: own.gradient(g[rows], size, self.progress))
+        else:
+            mean = _means(g, size)
+        self.steps.measure(mean, self.progress)
+        return mean
 
     def _settle_gradient(self) -> None:
         if self._deferred is not None and not self._deferred.is_used:  # its losses and BatchNorm's statistics count

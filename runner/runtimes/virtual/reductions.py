@@ -38,6 +38,7 @@ class Owner(Protocol):
     @property
     def is_paused(self) -> bool: ...
     def begin_gradient(self, x: Vector, again: bool) -> tuple[Work, float]: ...
+    def measure(self, g: Vector) -> None: ...
     def join(self, kind: str, handle: ReducedGradient | Reduction, overlaps: bool = False) -> Collective: ...
 
 
@@ -65,6 +66,7 @@ class Gradient(Pending[Vector]):
         if not self.done:
             self.begin()
             yield self
+            self.worker.measure(self.value)
         return self.value
 
     def _finish_at(self, time_s: float) -> None:
@@ -102,6 +104,7 @@ class AveragedGradient(Gradient):
             finally:  # the wait also counts if the worker dies
                 if (waited_s := worker.engine.now - self.begun_s - self.seconds - self.paused_s) > 0:
                     worker.breakdown.wait_s += waited_s
+            worker.measure(self.value)
             cluster = worker.cluster
             worker.breakdown.bytes_sent += cluster.reduction_bytes(
                 cluster.vector_bytes, self.workers, cluster.gpus_per_worker

@@ -18,13 +18,14 @@ from distsgd.algorithms.compression.encoding import Compression
 from distsgd.algorithms.topology import Graph
 from distsgd.algorithms.worker import Group, Handle, Layer, Payload, Vector
 from distsgd.core.handles import Ready, then
-from distsgd.core.member import BatchQueue, Buffers, Member, S, share_of
+from distsgd.core.member import BatchQueue, Buffers, S, share_of
 from distsgd.core.torch_shortcuts import is_untouched
 from distsgd.core.vectors import as_it_is, snapshot
 from distsgd.runner.cluster.codecs import speeds_of
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.problems.optimizer import LocalOptimizer
 from distsgd.runner.runtimes.gradients import UNKNOWN_LAYERS, Work
+from distsgd.runner.runtimes.noting import Noting
 from distsgd.runner.runtimes.virtual.codec_clock import CodecClock, Pipeline
 from distsgd.runner.runtimes.virtual.engine import Task, VirtualClock
 from distsgd.runner.runtimes.virtual.exchange import Exchange
@@ -76,11 +77,11 @@ class Cluster(Hardware):
         return pending[-1]
 
 
-class VirtualWorker(Member):
+class VirtualWorker(Noting):
     """A worker or server on the virtual cluster. `claims` is its `batch_queue`, and `x0` the common starting point."""
 
     clock: VirtualClock
-    counters = ("gradients", "exchanges", "mailed")
+    counters = ("gradients", "exchanges", "mailed", "recorded")
 
     def __init__(
         self,
