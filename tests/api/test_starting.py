@@ -56,7 +56,8 @@ def test_python_and_the_command_line_make_the_same_run(start, launcher, tmp_path
     run = getattr(distsgd, start)("local_sgd", period=3, model={"hidden": [8]}, **SMALL, results_dir=results)
     assert run.folder.relative_to(results) == typed.folder.relative_to(tmp_path / "results")
     assert {key for key, value in typed.config.items() if run.config[key] != value} <= {"results_dir", "typed"}
-    assert [*run.evaluations.loss] == [*typed.evaluations.loss] == [run.summary["loss"]]
+    assert [*run.evaluations.loss] == [*typed.evaluations.loss]
+    assert [*run.evaluations.loss[1:]] == [run.summary["loss"]]
 
 
 def test_a_script_without_a_guard_gets_the_finished_run_of_its_own_function(tmp_path):

@@ -28,5 +28,6 @@ def test_evaluations_are_announced_while_they_last(tmp_path: Path, kind: str) ->
     (tmp_path / "watching.py").write_text(WATCHING)
     done = type_in("model._target_=watching.Net", "nodes=1", "epochs=2", "device=cpu", kind, cwd=tmp_path)
     assert done.status == 0, done
-    first, second = (row["step"] for row in rows(the_run(tmp_path) / "evaluations.jsonl"))
-    assert {path.name for path in tmp_path.glob("seen *")} == {f"seen {first} False", f"seen {second} False"}
+    steps = [row["step"] for row in rows(the_run(tmp_path) / "evaluations.jsonl")]
+    assert len(steps) == 3
+    assert {path.name for path in tmp_path.glob("seen *")} == {f"seen {step} False" for step in steps}

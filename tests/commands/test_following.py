@@ -26,7 +26,7 @@ def status(folder: Path) -> dict[str, Any]:
 def test_a_run_is_followed_to_its_end(tmp_path: Path) -> None:
     process = start(*LONG, cwd=tmp_path)
     evaluations = "results/runs/sgp/*/evaluations.jsonl"
-    until(lambda: any(path.stat().st_size for path in tmp_path.glob(evaluations)), "it has been evaluated")
+    until(lambda: any(path.read_text().count("\n") > 1 for path in tmp_path.glob(evaluations)), "it has been evaluated")
     run = the_run(tmp_path)
     row = status(tmp_path)
     assert (row["status"], row["epochs"], row["job"]) == ("running", 100_000, None)

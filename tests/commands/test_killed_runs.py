@@ -78,7 +78,7 @@ def test_no_exchange_is_lost_from_the_centre(tmp_path: Path) -> None:
     *workers, centre = map(fields, last_parts(the_run(tmp_path)))
     assert centre["k"] == sum(-(-worker["k"] // 3) for worker in workers)
     evaluated = rows(the_run(tmp_path) / "evaluations.jsonl")
-    assert [row["epoch"] for row in evaluated] == [4, 8, 12]
+    assert [row["epoch"] for row in evaluated] == [0, 4, 8, 12]
     assert evaluated[-1]["top1_centre"] > 0.8
 
 

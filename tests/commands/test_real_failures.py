@@ -98,7 +98,7 @@ def test_the_simulator_gives_the_same_bits_for_the_same_absence(tmp_path, monkey
     assert absences[0][0] == victim
     assert summary["steps_lost"] == sum(last - before for _, before, last in absences) > 0
     assert summary["consensus_distance_max"] == 0
-    assert [row["step"] for row in rows(run.folder / "evaluations.jsonl")] == [200, 400, 600]
+    assert [row["step"] for row in rows(run.folder / "evaluations.jsonl")] == [0, 200, 400, 600]
     assert (run.folder / f"log/rank-0000{victim}.log").read_text().count("step 0") == 1
 
     monkeypatch.syspath_prepend(tmp_path)
@@ -218,5 +218,5 @@ def test_a_disk_that_is_full_for_a_while_loses_nothing(tmp_path):
     for pid in pids:
         resource.prlimit(pid, resource.RLIMIT_FSIZE, usual)
     assert run.finished().status == 0
-    assert [row["step"] for row in rows(run.folder / "evaluations.jsonl")] == [*range(4, 161, 4)]
+    assert [row["step"] for row in rows(run.folder / "evaluations.jsonl")] == [*range(0, 161, 4)]
     assert [row["step"] for row in rows(run.folder / "rank-00001.jsonl")][:160] == [*range(1, 161)]

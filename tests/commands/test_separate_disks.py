@@ -101,7 +101,7 @@ def trained(run):
 
 
 def assert_whole(run):
-    assert steps(run / "evaluations.jsonl") == [*range(20, 601, 20)]
+    assert steps(run / "evaluations.jsonl") == [*range(0, 601, 20)]
     assert [steps(file)[-1] for file in run.glob("rank-*.jsonl")] == [600, 600]
     first, second = (re.findall(r"checksum (\w+)", log.read_text()) for log in run.glob("log/rank-*.log"))
     assert first == second != []

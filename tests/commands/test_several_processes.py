@@ -38,6 +38,6 @@ def test_the_second_process_is_killed_and_its_worker_returns(tmp_path):
     summary, logs = content(run.folder / "summary.json"), sorted(run.folder.glob("log/rank-*.log"))
     assert (summary["workers"], summary["consensus_distance_max"], summary["restarts"]) == (2, 0, 1)
     assert summary["steps_lost"] > 0
-    assert [row["step"] for row in rows(run.folder / "evaluations.jsonl")] == [200, 400, 600]
+    assert [row["step"] for row in rows(run.folder / "evaluations.jsonl")] == [0, 200, 400, 600]
     assert ["the state of a living worker" in log.read_text() for log in logs] == [False, False, True, True]
     assert all(f"step {step}, with the state of a checkpoint" in log.read_text() for log in logs)

@@ -63,7 +63,8 @@ def test_the_folder_is_that_of_a_real_run(tmp_path: Path, here: Here) -> None:
     )
     assert summary["time_as_for"] is None  # the trained model is also the timed one
     assert 0.5 < summary["top1_mean_model"] <= 1
-    recorded, evaluations = rows(run / "rank-00000.jsonl"), rows(run / "evaluations.jsonl")
+    recorded, (start, *evaluations) = rows(run / "rank-00000.jsonl"), rows(run / "evaluations.jsonl")
+    assert (set(start), start["step"], start["time_s"]) == (EVALUATION_KEYS - {"gradient_norm"}, 0, 0)
     assert all(set(row) == ROW_KEYS and row["clock"] == "virtual" for row in recorded)
     assert all(set(row) == EVALUATION_KEYS and row["clock"] == "virtual" for row in evaluations)
     assert [row["epoch"] for row in evaluations] == [2, 3]
@@ -179,6 +180,6 @@ def test_every_epoch_is_evaluated_whoever_dies_and_returns(plan: str, tmp_path: 
     typed = ("launcher=simulated", *SMALL, *size, "algorithm=dpsgd", "cluster.compute.seconds=1.0")
     assert here(*typed, f"failures.plan=[{plan}]", "failures.detection_s=0.5").status == 0
     evaluations = rows(the_run(tmp_path) / "evaluations.jsonl")
-    assert [row["step"] for row in evaluations] == [6, 12, 18]
+    assert [row["step"] for row in evaluations] == [0, 6, 12, 18]
     times = [row["time_s"] for row in evaluations]
     assert times == sorted(times)

@@ -104,7 +104,7 @@ def test_evaluations_leave_out_who_is_away(monkeypatch, tmp_path):
     )
     simulate(config, tmp_path, CPU)
     evaluations = [*read_rows(tmp_path / "evaluations.jsonl")]
-    assert len(evaluations) == 2
+    assert len(evaluations) == 3
     assert all(row["consensus_distance_max"] < 1e-6 for row in evaluations)
 
 

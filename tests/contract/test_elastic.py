@@ -64,7 +64,7 @@ def test_without_failures_three_processes_compute_the_same_bits(tmp_path):
             [{**row, "time_s": 0, "bytes_sent": 0} for row in read_rows(tmp_path / name / each / "evaluations.jsonl")]
             for each in ("plain", "elastic")
         )
-        assert len(plain) > 1
+        assert len(plain) > 2
         assert plain == elastic, name
         ours, theirs = (RunFolder(tmp_path / name / each).summary() for each in ("elastic", "plain"))
         assert (ours["present_share"], ours["steps_lost"], ours["time_lost_s"]) == (1, 0, 0)

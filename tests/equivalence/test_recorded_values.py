@@ -1,6 +1,5 @@
 """Evaluations hold what a method records, the gradient's norm and the training top-1, and begin at step 0."""
 
-import json
 import math
 
 import pytest
@@ -16,6 +15,7 @@ from distsgd.runner.report import curves, figures, frames, tables
 from distsgd.runner.runs import own_values
 from distsgd.runner.runs.finding import find_runs
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.settings.config import freeze
 from distsgd.runner.settings.identity import identity
 from distsgd.runner.stacks import stack
 from distsgd.runner.stacks.engines import simulate
@@ -133,7 +133,7 @@ def runs(tmp_path_factory):
         config = configure(*SMALL.split(), method, results_dir=results)
         folder = RunFolder(results / "runs" / "all" / identity(config))
         folder.log_folder.mkdir(parents=True)
-        folder.config_file.write_text(json.dumps(config))
+        folder.config_file.write_text(freeze(config))
         simulate(config, folder.path, CPU)
     return sorted(find_runs(results), key=lambda run: run.values["algorithm"])
 

@@ -15,11 +15,11 @@ ARCHIVES = Path(__file__).parent / "archives"
 
 
 def numbers(run):
-    """Return a run's rows and evaluations, without the scores that no release has recorded."""
+    """Return a run's rows and evaluations, without the scores and the start that no release has recorded."""
     import continued  # only pytest has its folder on the path, and make_archives.py imports this file too
 
     *rows, evaluations = continued.numbers(run)
-    new = "train_loss", "top5_"
+    new, evaluations = ("train_", "top5_", "gradient_norm"), [row for row in evaluations if row["step"]]
     return [*rows, [{key: value for key, value in row.items() if not key.startswith(new)} for row in evaluations]]
 
 

@@ -71,7 +71,7 @@ def test_consensus_is_exact_after_log_n_steps_of_the_exponential_graph(tmp_path)
     losses = [
         json.loads(line)["loss_workers_mean"] for line in (tmp_path / "evaluations.jsonl").read_text().splitlines()
     ]
-    assert losses[0] > losses[1] > 0.1
+    assert losses[0] > losses[1] > losses[2] > 0.1
     assert summary["evaluated_model"] == "workers"
     assert summary["loss_workers_mean"] < 1e-30
 
@@ -79,7 +79,7 @@ def test_consensus_is_exact_after_log_n_steps_of_the_exponential_graph(tmp_path)
 def test_the_distance_of_consensus_is_that_of_the_workers(tmp_path):
     summary = summary_of(tmp_path, "problem=consensus", "algorithm=dpsgd", "nodes=8", "steps=3")
     assert summary["distance_to_optimum"] == pytest.approx((2 * summary["loss_workers_mean"]) ** 0.5)
-    assert len((tmp_path / "evaluations.jsonl").read_text().splitlines()) == 3
+    assert len((tmp_path / "evaluations.jsonl").read_text().splitlines()) == 4
 
 
 @pytest.mark.multiproc

@@ -82,7 +82,7 @@ def evaluated(name: str, folder: Path, failures: str) -> list[str]:
 @pytest.mark.parametrize("failures", ["[]", "[{worker: 1, dies_at_s: 5.5, returns_at_s: 9.5}]"])
 def test_evaluations_and_returning_workers_see_unmodified_snapshots(tmp_path, failures):
     changed = evaluated("InPlace", tmp_path / "changed", failures)
-    assert len(changed) == 8
+    assert len(changed) == 9
     assert changed == evaluated("Rebinding", tmp_path / "rebound", failures)
 
 

@@ -218,4 +218,4 @@ def test_equal_models_are_scored_once(more, tmp_path, monkeypatch):
     )
     (tmp_path / "log").mkdir()
     simulate(config, tmp_path, torch.device("cpu"))
-    assert sum(scored) == 3  # the workers' model, the mean model, and its training loss
+    assert sum(scored) == 2 * 3  # at the start and the end: the workers' model, the mean model, and its training loss

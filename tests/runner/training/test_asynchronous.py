@@ -246,10 +246,10 @@ def test_each_epoch_is_evaluated_as_that_of_a_synchronous_method_is(
     for runs in (real, virtual):
         evaluations, summary, _ = runs[case]
         synchronous, _, _ = runs[CASES[-1]]
-        assert [row["epoch"] for row in evaluations] == [1.0, 2.0, 3.0]
-        assert [row["step"] for row in evaluations] == [STEPS, 2 * STEPS, 3 * STEPS]
+        assert [row["epoch"] for row in evaluations] == [0.0, 1.0, 2.0, 3.0]
+        assert [row["step"] for row in evaluations] == [0, STEPS, 2 * STEPS, 3 * STEPS]
         of_centre = ["top5_centre", "loss_centre"] if case[0] in CENTRED else []
-        assert [list(row) for row in evaluations] == [[*row, *of_centre] for row in synchronous]
+        assert [sorted(row) for row in evaluations] == [sorted([*row, *of_centre]) for row in synchronous]
         times = [row["time_s"] for row in evaluations]
         assert times == sorted(times)
         for row in evaluations:
@@ -290,7 +290,7 @@ def test_an_epoch_that_a_slow_worker_never_reaches_is_evaluated_too(tmp_path: Pa
     compute = {**config["cluster"]["compute"], "slow": {3: 1000.0}}
     simulate(config | {"cluster": {**config["cluster"], "compute": compute}}, tmp_path, CPU)
     evaluations, _, _ = records(tmp_path)
-    assert [row["epoch"] for row in evaluations] == [1.0, 2.0, 3.0]
+    assert [row["epoch"] for row in evaluations] == [0.0, 1.0, 2.0, 3.0]
 
 
 # Failing ------------------------------------------------------------------------------------------------------------

@@ -54,14 +54,14 @@ def evaluations(*overrides: str) -> list[Row]:
 @pytest.mark.parametrize("method", METHODS)
 def test_evaluations_twice_an_epoch(method: str, launcher: str) -> None:
     rows = evaluations(*METHODS[method], f"launcher={launcher}", "evaluation.every=0.5")
-    assert [row["step"] for row in rows] == [3, 6, 9, 12]
-    assert [row["epoch"] for row in rows] == [0.5, 1, 1.5, 2]
+    assert [row["step"] for row in rows] == [0, 3, 6, 9, 12]
+    assert [row["epoch"] for row in rows] == [0, 0.5, 1, 1.5, 2]
     times = [row["time_s"] for row in rows]
     assert times == sorted(times)
     if method == "sgp" or launcher == "simulated":  # real asynchronous runs are not reproducible
         once = evaluations(*METHODS[method], f"launcher={launcher}", "evaluation.every=1")
         timed = () if launcher == "simulated" else ("time_s",)
-        assert [without(row, *timed) for row in rows[1::2]] == [without(row, *timed) for row in once]
+        assert [without(row, *timed) for row in rows[::2]] == [without(row, *timed) for row in once]
 
 
 @pytest.mark.multiproc

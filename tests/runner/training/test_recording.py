@@ -113,10 +113,10 @@ def test_recording_and_evaluating_less_leaves_the_run_as_it_was(every, some):
 
 
 def test_evaluations_come_each_nth_epoch_and_at_the_end(every, some):
-    assert [row["epoch"] for row in every.evaluations] == [1, 2, 3]
-    assert [row["step"] for row in every.evaluations] == [PER_EPOCH, 2 * PER_EPOCH, STEPS]
-    assert [row["epoch"] for row in some.evaluations] == [3]
-    for row, step in zip(every.evaluations, (PER_EPOCH, 2 * PER_EPOCH, STEPS), strict=True):
+    assert [row["epoch"] for row in every.evaluations] == [0, 1, 2, 3]
+    assert [row["step"] for row in every.evaluations] == [0, PER_EPOCH, 2 * PER_EPOCH, STEPS]
+    assert [row["epoch"] for row in some.evaluations] == [0, 3]
+    for row, step in zip(every.evaluations[1:], (PER_EPOCH, 2 * PER_EPOCH, STEPS), strict=True):
         assert row["time_s"] == every.ranks[0][step - 1]["time_s"]  # evaluation pauses the clock
         assert row["clock"] == "wall"
 

@@ -105,7 +105,7 @@ def test_real_processes_score_and_stop_as_the_simulator_does(tmp_path):
     real, rows = results(tmp_path)
     assert real["iterations"] == real["stopped_at"] == virtual["stopped_at"] == rows[-1]["step"] < 240
     assert [row["top1_mean_model"] >= 0.5 for row in rows] == [False] * (len(rows) - 1) + [True]
-    for key in ("loss_mean_model", "train_loss", "top5_mean_model", "top5_workers_mean"):
+    for key in ("loss_mean_model", "train_loss", "train_top1", "top5_mean_model", "top5_workers_mean"):
         assert [row[key] for row in rows] == [row[key] for row in virtual_rows]
 
 
@@ -113,4 +113,4 @@ def test_real_processes_score_and_stop_as_the_simulator_does(tmp_path):
 def test_a_run_without_progress_stops(tmp_path, patience):
     words = "problem=quadratic", "optimizer.lr=5", "evaluation.every_steps=1", f"evaluation.patience={patience}"
     summary, rows = simulated(tmp_path, *words)
-    assert summary["stopped_at"] == len(rows) == 1 + patience
+    assert summary["stopped_at"] == len(rows) - 1 == 1 + patience

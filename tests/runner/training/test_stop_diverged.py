@@ -45,8 +45,8 @@ def come_of(folder: Path) -> tuple[dict[str, Any], list[dict[str, Any]]]:
 def test_on_the_virtual_cluster(tmp_path, method):
     summary, rows = virtual(tmp_path / "stops", method, "evaluation.stop_diverged=true")
     whole, every = virtual(tmp_path / "whole", method)
-    assert [row["step"] for row in rows] == [PER_EPOCH]
-    assert rows[0]["loss_mean_model"] is every[0]["loss_mean_model"] is None
+    assert [row["step"] for row in rows] == [0, PER_EPOCH]
+    assert rows[1]["loss_mean_model"] is every[1]["loss_mean_model"] is None
     assert PER_EPOCH <= summary["iterations"] < whole["iterations"] == PLANNED
     assert 0 < summary["diverged_at"] <= PER_EPOCH
 
@@ -63,7 +63,7 @@ def test_on_processes(tmp_path, method, processes):
 def test_a_sound_run_has_the_same_numbers(tmp_path):
     stops = virtual(tmp_path / "stops", "sgp", "evaluation.stop_diverged=true", decay=0)[1]
     assert stops == virtual(tmp_path / "whole", "sgp", decay=0)[1]
-    assert len(stops) == PLANNED // PER_EPOCH
+    assert len(stops) == 1 + PLANNED // PER_EPOCH
 
 
 def test_identities_stay_without_it():
