@@ -88,11 +88,16 @@ class Scaffold(FedAvg):
     async def inner_step(self, worker: Worker, s: Any) -> None:
         g = await worker.gradient(s.inner.x)
         s.gradients = s.gradients + g
-        s.inner.x = worker.descend(s.inner.x, g + s.c - s.of_clients[worker.client].squeeze(0))
+        s.inner.x = worker.descend(s.inner.x, g + s.c - s.of_clients[_row(worker, g)].squeeze(0))
 
     async def meet(self, worker: Worker, s: Any) -> Vector:
         own = s.gradients / (s.k % self.period or self.period)
-        change = own - s.of_clients[worker.client].squeeze(0)
-        s.of_clients[worker.client], s.gradients = own.unsqueeze(0), torch.zeros_like(own)
+        change = own - s.of_clients[row := _row(worker, own)].squeeze(0)
+        s.of_clients[row], s.gradients = own.unsqueeze(0), torch.zeros_like(own)
         s.c = s.c + await worker.all_reduce(change, worker.everyone, since=0.0, of="controls") / worker.clients
         return await super().meet(worker, s)
+
+
+def _row(worker: Worker, like: Vector) -> torch.Tensor:
+    """Return the client's row on the device of `like`. An index on the host would make it wait for a GPU."""
+    return worker.client.to(like.device, non_blocking=True)

@@ -142,7 +142,8 @@ KINDS = {
         EPOCHS,
     ),
     "an early iterator with workers": (
-        "batches = iter(DataLoader(data, 6, sampler=RandomSampler(data, True, 900), num_workers=1))",
+        "batches = iter(DataLoader(data, 6, sampler=RandomSampler(data, True, 900), num_workers=1,"
+        " multiprocessing_context='fork'))",
         STEPS,
     ),
     "two iterators before the loop": (

@@ -164,9 +164,8 @@ class StackedWorker:
 
     def _of_clients(self, read: Callable[[Client], object], like: Tensor) -> Tensor:
         draw = max(0, self.progress - 1)
-        column: Tensor = vectors(
-            like.new_tensor([read(one) for each in self.learners for one in each.clients_at(draw)])
-        )
+        values = [read(one) for each in self.learners for one in each.clients_at(draw)]
+        column: Tensor = vectors(torch.tensor(values, dtype=like.dtype).to(like.device, non_blocking=True))
         return column
 
     def random(self, purpose: str, *keys: int) -> random.Random:

@@ -1,7 +1,7 @@
 import os
 
 import torch
-from task import BATCH, OPTIONS, Data, MovingAverage, Net, save_result
+from task import BATCH, LOADERS, OPTIONS, Data, MovingAverage, Net, save_result
 from torch.utils.data import DataLoader
 
 import distsgd
@@ -14,7 +14,7 @@ optimizer = distsgd.DistributedOptimizer(
     optimizer, model, OPTIONS.get("method", "sparseloco"), **OPTIONS.get("settings", {})
 )
 scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: 0.99**step)
-loader = DataLoader(data, batch_sampler=optimizer.sampler(data, BATCH), num_workers=OPTIONS.get("loaders", 0))
+loader = DataLoader(data, batch_sampler=optimizer.sampler(data, BATCH), **LOADERS)
 average = MovingAverage(model)
 if OPTIONS.get("resumes"):
     optimizer.load("own", scheduler)

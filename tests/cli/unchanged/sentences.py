@@ -10,6 +10,7 @@ import torch
 from torch import nn
 
 OPTIONS = json.loads(sys.argv[1]) if len(sys.argv) > 1 else {}
+LOADERS = {"num_workers": 1, "multiprocessing_context": "fork"} if OPTIONS.get("loaders") else {}
 BATCH = OPTIONS.get("batch", 3)
 ACCUMULATION = OPTIONS.get("accumulation", 4)
 EPOCHS = OPTIONS.get("epochs", 3)
@@ -61,7 +62,7 @@ class Endless(torch.utils.data.Sampler):
 def loader():
     if STEPS:
         return torch.utils.data.DataLoader(DATA, BATCH, sampler=Endless())
-    return torch.utils.data.DataLoader(DATA, BATCH, shuffle=True, num_workers=OPTIONS.get("loaders", 0))
+    return torch.utils.data.DataLoader(DATA, BATCH, shuffle=True, **LOADERS)
 
 
 def save_result(model, **more):

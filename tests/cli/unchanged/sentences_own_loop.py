@@ -16,7 +16,7 @@ optimizer = DistributedOptimizer(
     sentences.optimizer_of(model), model, OPTIONS.get("method", "allreduce"), worker="node"
 )
 sampler = optimizer.sampler(sentences.WORDS, sentences.BATCH, batches_per_step=ACCUMULATION)
-loader = torch.utils.data.DataLoader(sentences.WORDS, batch_sampler=sampler, num_workers=OPTIONS.get("loaders", 0))
+loader = torch.utils.data.DataLoader(sentences.WORDS, batch_sampler=sampler, **sentences.LOADERS)
 total = sentences.EPOCHS * sampler.steps_per_epoch
 schedule = torch.optim.lr_scheduler.LinearLR(optimizer, 1, 0, total)
 batches = iter(loader)

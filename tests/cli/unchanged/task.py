@@ -12,6 +12,7 @@ import torch
 from torch import nn
 
 OPTIONS = json.loads(sys.argv[1]) if len(sys.argv) > 1 else {}
+LOADERS = {"num_workers": 1, "multiprocessing_context": "fork"} if OPTIONS.get("loaders") else {}
 SAMPLES, BATCH = OPTIONS.get("samples", 96), 4
 DATED = f"run-{time.time_ns()}" if OPTIONS.get("has_dated_folder") else ""
 
