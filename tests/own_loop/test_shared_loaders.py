@@ -57,9 +57,7 @@ def trained(loader, count=None):
         lambda: DataLoader(range(24), 2, shuffle=True, generator=torch.Generator().manual_seed(random.getrandbits(9))),
         lambda: DataLoader(range(24), 2, sampler=Shuffled(range(24))),
         lambda: DataLoader(range(24), 2, sampler=WeightedRandomSampler([1] * 24, 24, replacement=False)),
-        lambda: DataLoader(
-            range(24), 2, shuffle=True, num_workers=1, persistent_workers=True, multiprocessing_context="fork"
-        ),
+        lambda: DataLoader(range(24), 2, shuffle=True, num_workers=1, persistent_workers=True),
     ],
     ids=["shuffled", "with a generator", "with Python's random", "weighted", "with a lasting worker"],
 )
