@@ -11,6 +11,7 @@ from stopped_joins import Machines
 from stopped_starts import EXACT, TRAININGS, continued
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
+CHECKED = 12  # the samples of one step, which a release computed twice. Today's proofs repeat other samples
 NAMES = [pytest.param(name, marks=[pytest.mark.gate] * (name == "pytorch")) for name in TRAININGS]
 
 
@@ -26,7 +27,7 @@ def test_a_stopped_training_goes_on_with_the_releases_batches_and_weights(commit
 
     if name != "auto":  # its choices depend on the machine's speed
         ours, theirs = (Counter(chain(*chain(*each["batches"]))) for each in (today, expected))  # also before the stop
-        assert ours >= theirs  # a proof adds passes, and its steps are not shared
+        assert (theirs - ours).total() <= CHECKED
         assert today["batches"] == expected["batches"] or TRAININGS[name][2] == EXACT
         torch.testing.assert_close(today["weights"], expected["weights"], rtol=1e-4, atol=1e-5)
 
