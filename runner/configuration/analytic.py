@@ -21,9 +21,9 @@ def resolve_settings(config: Config) -> None:
     require(not config.evaluation.validation, "evaluation.validation", ..., f"{name} has no data", "leave it out")
     require(not config.save_model, "save_model", True, f"{name} has no model to save", "leave it out")
     problem = config.problem
-    changed = {"compile": problem.compile, "accumulate": problem.accumulate > 1}
+    changed = {"compile": problem.compile, "accumulate": problem.accumulate > 1, "loss": problem.loss is not None}
     for key, is_changed in (changed | {"autocast": problem.autocast is not None}).items():
-        require(not is_changed, f"problem.{key}", problem[key], "is for neural networks", "leave it out")
+        require(not is_changed, f"problem.{key}", problem.get(key), "is for neural networks", "leave it out")
     _check_numbers(config)
     config.update(save_model=False, batch_size=1, gpus_per_node=config["gpus_per_node"] or 1)
     config["evaluation"]["train_samples"] = 0  # the loss is the training loss

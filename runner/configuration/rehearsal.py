@@ -38,6 +38,9 @@ def check(config: Config, dataset: Dataset, launcher: Rules, steps: int) -> None
         smoothing, remedy = config.problem.label_smoothing, "leave it out, and smooth the labels in your loss"
         require(not smoothing, "problem.label_smoothing", smoothing, "is for the built-in cross-entropy", remedy)
         examples = replace(examples, loss=json.dumps(loss))
+    elif examples.train[1].is_floating_point():
+        problem = f"{'='.join(setting)} has real targets, but the cross-entropy needs int64 labels"
+        raise ConfigError("problem.loss", None, problem, "name a loss, such as torch.nn:MSELoss or mine:squared")
     if config.fine_tunes:
         model = fine_tuning.fetch(config, dataset)
     if config.dry_run and model.get("weights") and model["_target_"].startswith("torchvision."):

@@ -368,10 +368,7 @@ def _check_logits(logits: Any, labels: Tensor, examples: Examples, setting: Sett
     problem = f"gives labels of the shape {tuple(labels.shape)} and the type {labels.dtype}"
     is_usable = labels.dtype == torch.int64 and labels.dim() == (2 if len(examples.shape) == 1 else 1)
     key, _, name = dataset.partition("=")
-    remedy = "give each sample, or each token of a text, one int64 label"
-    if labels.is_floating_point():
-        remedy = "for a regression, name a loss, as in problem.loss=mine:squared; else " + remedy
-    require(is_usable, key, name, problem, remedy)
+    require(is_usable, key, name, problem, "give each sample, or each token of a text, one int64 label")
     expected = (*labels.shape, examples.classes)
     remedy = f"it must return logits of shape {expected}"
     if not isinstance(logits, Tensor) or logits.shape[:-1] != expected[:-1]:

@@ -50,7 +50,10 @@ class OwnLoss:
     def __call__(self, outputs: Tensor, targets: Tensor, parameters: Sequence[Tensor]) -> Tensor:
         """Return the mean loss of a batch, in at least float32."""
         outputs = outputs.to(torch.promote_types(outputs.dtype, torch.float32))
-        targets = targets.to(outputs.dtype) if targets.is_floating_point() else targets
+        if targets.is_floating_point():
+            targets = targets.to(outputs.dtype)
+            if self.name.startswith("torch.") and outputs.shape == (*targets.shape, 1):  # these would broadcast
+                targets = targets[..., None]
         loss = self._call(outputs, targets, **({"parameters": [*parameters]} if self.takes_parameters else {}))
         require(isinstance(loss, Tensor), KEY, self.name, f"returns a {type(loss).__name__}", "return a tensor")
         mean: Tensor = loss.mean()

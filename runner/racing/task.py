@@ -83,7 +83,7 @@ class Task:
 
     @property
     def is_text(self) -> bool:
-        return self.config.judged_by == "loss"
+        return "tokens_per_sample" in self.config
 
     @property
     def shrinkage(self) -> float:
@@ -209,7 +209,8 @@ def make_task(typed: list[str], only_raced: Sequence[str] = ()) -> Task:
             small.append(f"dataset.tokenizer={json.dumps(given.dataset['tokenizer'])}")
         elif "length" in given.dataset:
             small.append(f"dataset.length={min(given.dataset['length'], CONTEXT)}")
-        words = overridden(without(words, "problem"), small)
+        loss = [word for word in words if word not in without(words, "problem.loss")]
+        words = overridden([*without(words, "problem"), *loss], small)
     if "evaluated_samples" in given.dataset:
         words = [f"dataset.evaluated_samples={EVALUATED[is_text]}", *words]
     elif "test_samples" in given.dataset and dataset.test_size > EVALUATED[is_text]:

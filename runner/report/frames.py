@@ -6,7 +6,6 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from distsgd.errors import as_typed
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.report import baseline, curves
 from distsgd.runner.report.derived import (
@@ -22,7 +21,7 @@ from distsgd.runner.report.over_a_run import value_of
 from distsgd.runner.report.unfinished import StandIn, completed, stand_in
 from distsgd.runner.runs import own_values
 from distsgd.runner.runs.files import Row
-from distsgd.runner.runs.finding import configured_values
+from distsgd.runner.runs.finding import as_cell, configured_values
 from distsgd.runner.runs.metrics import (
     METRICS,
     TO_A_TARGET,
@@ -33,8 +32,8 @@ from distsgd.runner.runs.metrics import (
     whose_score,
     why_missing,
 )
-from distsgd.runner.runs.order import as_meant, grouped, is_number, natural_order, shorten, unknown_name
-from distsgd.runner.runs.run import COUNTS, Run, is_scalar
+from distsgd.runner.runs.order import grouped, is_number, natural_order, shorten, unknown_name
+from distsgd.runner.runs.run import COUNTS, Run
 from distsgd.runner.settings.config import has, select
 from distsgd.runner.settings.identity import GROUPS, ledger
 
@@ -120,7 +119,7 @@ def _configured(key: str, finished: list[Run], lacking: Sequence[StandIn]) -> di
     """Return the values of a key of the configuration, by the id of each run that has it."""
     dotted = f"choices.{key}" if key in GROUPS else key
     found = {id(run): select(run.config, dotted) for run in lacking if has(run.config, dotted)}
-    found = {run: as_meant(value if is_scalar(value) else as_typed(value)) for run, value in found.items()}
+    found = {run: as_cell(key, value) for run, value in found.items()}
     try:
         _, values = configured_values(finished, key, SETTINGS, "a row, a column or a line")
     except ConfigError:

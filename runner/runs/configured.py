@@ -103,6 +103,8 @@ def summarised(config: dict[str, Any]) -> dict[str, Any]:
         values["time_as_for"] = time_as_for(Config(cost=cost))
     else:
         values |= dict.fromkeys(("cluster", "cost", "failures"))
+    if isinstance(loss := problem.get("loss"), dict):
+        values["own_loss"] = loss.get("_target_")
     if problem.get("kind") == "none":
         values |= {"dataset": None, "model": None}
     nodes, gpus = config.get("nodes"), config.get("gpus_per_node")

@@ -166,7 +166,14 @@ def configured_values(
             suggestions |= {name for name, _ in flat(config)}
     if not values:
         raise unknown_name(option, key, suggestions)
-    return runs, {path: as_meant(value if is_scalar(value) else as_typed(value)) for path, value in values.items()}
+    return runs, {path: as_cell(key, value) for path, value in values.items()}
+
+
+def as_cell(key: str, value: Any) -> Any:
+    """Return a configured value as tables show it and filters match it. A user's loss goes by its name."""
+    if key == "problem.loss" and isinstance(value, dict):
+        return value.get("_target_")
+    return as_meant(value if is_scalar(value) else as_typed(value))
 
 
 def _runs_below(folder: Path, root: Path) -> list[Run]:

@@ -27,7 +27,7 @@ METRICS = {
     "top5_mean_model": Metric("top-5, mean model (%)", "accuracy"),
     "top5_workers_mean": Metric("top-5, workers' mean (%)", "accuracy"),
     "top5_centre": Metric("top-5, centre (%)", "accuracy"),
-    "loss": Metric("loss (nats)", "number"),  # of the run's evaluated model
+    "loss": Metric("loss", "number"),  # of the run's evaluated model
     "train_loss": Metric("training loss", "number"),  # of that model on training samples
     "train_top1": Metric("training top-1 (%)", "accuracy"),
     "gradient_norm": Metric("gradient norm", "number"),  # of a worker's mini-batch gradient in the evaluated step

@@ -32,6 +32,7 @@ COUNTS = ("nodes", "gpus_per_node", "workers", "batch_size", "global_batch_size"
 _TEXTS = (
     *("algorithm", "variant", "settings", "experiment", "topology", "dataset", "model", "problem", "launcher"),
     *("clock", "cluster", "cost", "failures", "time_as_for", "batch_norm", "evaluated_model", "judged_by", "recorded"),
+    "own_loss",
 )
 _OPTIONAL_TEXTS = ("optimizer", "schedule", "sampling", "precision", "data", *PROVENANCE)
 _SUMMARISED = (

@@ -1,15 +1,20 @@
 """A user's loss trains as it does in plain PyTorch, on real processes and in both engines of the simulator."""
 
+import sys
+
 import pytest
 import torch
-from harness import configure, relative, run, simulated_run
+from harness import configure, planned_runs, relative, run, simulated_run
 from refusals import refused
 from test_stacked import CPU, assert_same_records, make
 from torch.nn import functional
 
+import distsgd
 from distsgd import InMemory
 from distsgd.runner.configuration.factories import make_task
+from distsgd.runner.settings.identity import identity
 from distsgd.runner.training.task import Task
+from distsgd.runner.tuning.search import searches_of
 
 BASE = "nodes=2 gpus_per_node=1 steps=7 evaluation.every_steps=3 batch_size=8 problem.dtype=float64 model.hidden=[8]"
 TABLE = f"dataset={__name__}:table"
@@ -64,6 +69,7 @@ LINES = [
     f"{TABLE} problem.loss={__name__}:regularized algorithm=dpsgd optimizer=plain_sgd optimizer.weight_decay=0",
     f"{TABLE} dataset.outputs=3 problem.loss=torch.nn:HuberLoss problem.loss.delta=0.5 sampling=by_label",
     f"problem.loss={__name__}:of_each algorithm=easgd_sync",
+    f"{TABLE} problem.loss=torch.nn.functional:l1_loss algorithm=fedavg clients=6 evaluation.validation=0.2",
     f"{TABLE} problem.loss={__name__}:branching",
 ]
 
@@ -107,10 +113,40 @@ def test_an_own_cross_entropy_gives_the_scores_of_the_built_in_one(data, tmp_pat
         assert ours[key] == pytest.approx(expected[key], rel=1e-10)
 
 
+def test_a_problem_with_a_known_optimum_takes_no_other_loss():
+    with refused("problem.loss"):
+        configure("problem=quadratic", "problem.loss=torch.nn:MSELoss")
+
+
+def test_a_regression_is_shown_by_its_loss(tmp_path):
+    settings = {"dataset": table, "problem": {"loss": squared}, "steps": 6}
+    made = distsgd.run(**settings, nodes=2, gpus_per_node=1, launcher="simulated", results_dir=tmp_path)
+    assert made.summary["top1"] is None
+    assert made.summary["loss"] == made.evaluations["loss"].iloc[-1] > 0
+    assert "perplexity" not in made.summary
+    assert f"problem.loss={__name__}.squared" in made.summary["settings"]
+
+
+def test_a_search_judges_a_regression_by_its_loss(tmp_path):
+    line = f"launcher=simulated {BASE} {LINES[0]} optimizer.lr=tune results_dir={tmp_path}"
+    [search] = searches_of(planned_runs(line.split()))
+    assert (search.criterion.by, search.criterion.classes) == ("loss", None)
+
+
+def test_an_edited_loss_gives_a_new_run(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    found = set()
+    for power in ("2", "4.0"):
+        (tmp_path / "edited_loss.py").write_text(f"def loss(outputs, labels):\n    return outputs**{power}\n")
+        found.add(identity(configure(*BASE.split(), "problem.loss=edited_loss:loss")))
+    del sys.modules["edited_loss"]
+    assert len(found) == 2
+
+
 @pytest.mark.parametrize(
     ("words", "key", "reason"),
     [
-        ("", "dataset._target_", "problem.loss=mine:squared"),
+        ("", "problem.loss", "has real targets"),
         ("problem.loss=@summed", "problem.loss", "mean of its samples"),
         ("problem.loss=@broadcast", "problem.loss", "(2, 1) and targets (2,) do not broadcast"),
         ("problem.loss=@detached", "problem.loss", "has no gradient"),
