@@ -50,17 +50,17 @@ evaluation:
   validation: null         # hold out this share of the training set, at most the test set's size, and score it instead
   train_samples: null      # the training loss is that of so many training samples; null: as many as the test set has
 
-tuning:                    # how optimizer.lr=tune finds the best rate of each combination of settings
+tuning:                    # how optimizer.lr=tune or algorithm.mu=tune finds the best value for each combination of settings
   by: score                # score (top-1, or the loss of text and quadratics) | loss | train_loss | steps | time
   target: null             # the top-1 or loss that by=steps and by=time must reach; null: evaluation.stop_at
   seeds: [1000]            # of the tuning runs, whose mean decides; same: each seed gets its own rate
   validation: 0.1          # the share of the training set that tuning runs hold out and are scored on
   start: null              # the middle of the first three rates; null: near the optimizer's default
-  factor: 2.0              # between neighbouring rates
-  most_rates: 12           # the search widens until its best rate is not at an edge, or it has tried so many
+  factor: 2.0              # between neighbouring values
+  most_rates: 12           # the search widens until its best rate is not at an edge, or it has tried so many (x 3 for each further key)
   refine: 0                # then it halves the distance around the best rate so many times, with two rates each
   wait: true               # wait for the jobs of each round on SLURM; false: submit one round, and return
-  key: null                # the search sets these two: the key that is tuned, and whether this is a tuning run
+  key: null                # the search sets these two: the keys that are tuned, and whether this is a tuning run
   trial: false
 
 server:                    # for methods with a parameter server

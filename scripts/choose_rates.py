@@ -106,7 +106,7 @@ def searched(study: catalogue.Study, scale: str, results_dir: Path) -> dict[str,
     if tune(searches, request) or not all(search.best for search in searches):
         raise SystemExit("some searches have found no rate, so none is recorded")
     every = study.commands(scale)
-    return {entry_of(study, search.settings, every): search.best for search in searches if search.best}
+    return {entry_of(study, search.settings, every): search.best[search.keys[0]] for search in searches if search.best}
 
 
 def ranked(scores: dict[float, list[float]]) -> list[float]:

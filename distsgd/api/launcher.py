@@ -79,7 +79,7 @@ def _refuse_many_runs(request: Request) -> None:
         raise ConfigError("experiment", study.name, "is a study of many runs, and one call is one run", remedy)
     for config, _ in compose_parts(request, [])[0]:
         problem = "makes many runs, and one call is one run"
-        require(not is_open(config), str(config.tuning.key), "tune", problem, "use distsgd.sweep")
+        require(not is_open(config), " and ".join(config.tuning.keys), "tune", problem, "use distsgd.sweep")
 
 
 def _plan(request: Request) -> Plan:

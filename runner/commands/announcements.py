@@ -8,7 +8,7 @@ from distsgd.runner.request.catalogue import Study
 from distsgd.runner.request.file_format import ON_A_CLUSTER
 from distsgd.runner.request.request import Request
 from distsgd.runner.runs.metrics import whose_score
-from distsgd.runner.settings.config import batch_of_lr, time_as_for
+from distsgd.runner.settings.config import RATES, batch_of_lr, time_as_for
 from distsgd.runner.settings.identity import WITHOUT_TRAINING, chosen
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.studies.deviations import deviations_of, paper_setting, paper_sizes
@@ -117,7 +117,7 @@ def _derived(config: Config) -> Iterator[str]:
 
 
 def _learning_rate(config: Config) -> str:
-    if config.tuning.key and not config.tuning.trial:
+    if {*config.tuning.keys} & {*RATES} and not config.tuning.trial:
         return "lr tuned"
     lr, reference, batch = config.optimizer["lr"], config.optimizer.get("reference_lr"), batch_of_lr(config)
     is_scaled = reference is not None and batch != 256 and lr == reference * batch / 256

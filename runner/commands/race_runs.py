@@ -33,7 +33,7 @@ def sweep(lines: Sequence[Line]) -> list[Result]:
         searches = {number: Search([cell]) for number, cell in enumerate(cells) if is_open(cell[0])}
         if searches:
             _check(tune([*searches.values()], request))
-        if any(search.rates for search in searches.values()):
+        if any(search.points for search in searches.values()):
             raise _stopped("a tuning run has failed; `experiments status` names it")
         tuned = {number: (each.cells[0], each.final(each.settings)) for number, each in searches.items() if each.best}
         finals = {number: cell for number, cell in enumerate(cells) if number not in searches}

@@ -54,7 +54,7 @@ def _warm_up(configs: list[Composed]) -> None:
 
 
 def launch(plan: Plan) -> Records:
-    """Train, submit or only print the runs. Searches first choose the rates that are `tune`."""
+    """Train, submit or only print the runs. Searches first choose the values that are `tune`."""
     if not plan.runs:
         return Records(0, plan.parts)
     from rich.console import Console

@@ -19,7 +19,7 @@ from distsgd.runner.request.request import Request
 from distsgd.runner.runs.finding import read_run
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.run import ACTIVE, Run, damage
-from distsgd.runner.settings.config import MOST_RUNS
+from distsgd.runner.settings.config import MOST_RUNS, RATES
 from distsgd.runner.settings.identity import method_name
 from distsgd.runner.tuning.search import Search
 
@@ -76,10 +76,10 @@ def tune(searches: Sequence[Search], request: Request) -> int:
                 status = max(status, int(problem != QUEUED))
             else:
                 search.record(trials)
-            if not search.rates:
+            if not search.points:
                 say(console, f"{names[search]}: {search.verdict()}")
                 status = max(status, int(search.best is None))
-            if problem or not search.rates:
+            if problem or not search.points:
                 ended.append(search)
         going = [search for search in going if search not in ended]
     return status
@@ -96,11 +96,12 @@ def run_to_the_end(cells: list[PlannedRun], console: Console, is_brief: bool) ->
 
 
 def show_searches(searches: Sequence[Search], stem: str) -> Iterator[str]:
-    """Draw the searches that have tried a rate. Yield a line for each file."""
+    """Draw the searches that have tried a value, with a panel for each key. Yield a line for each file."""
     tried = [
-        Tried(name, method_name(each.config), each.key, each.label, each.values, each.best)
+        Tried(name, method_name(each.config), key, each.label, each.values(key), (each.best or {}).get(key))
         for name, each in zip(names_of(searches), searches, strict=True)
         if each.outcomes
+        for key in each.keys
     ]
     if not tried:
         return
@@ -144,13 +145,23 @@ def _check_seeds(search: Search) -> None:
 
 def _plan(searches: Sequence[Search]) -> Iterator[str]:
     """Say what is tuned, and what that may cost."""
-    first = sum(len(search.rates) * len(search.seeds) for search in searches)
+    first = sum(len(search.points) * len(search.seeds) for search in searches)
     most = sum(search.most_trials for search in searches)
     finals = [cell for search in searches for cell in search.cells]
-    keys = ", ".join(dict.fromkeys(search.key for search in searches))
+    keys = ", ".join(dict.fromkeys(key for search in searches for key in search.keys))
     criteria = " or ".join(dict.fromkeys(search.label.removesuffix(" (%)") for search in searches))
     count = "1 combination" if len(searches) == 1 else f"{len(searches)} combinations"
-    yield f"tuning {keys} for {count} by the {criteria}: {first} to {most} tuning runs, and then {len(finals)} final"
+    trials = first if first == most else f"{first} to {most}"
+    yield f"tuning {keys} for {count} by the {criteria}: {trials} tuning runs, and then {len(finals)} final"
+    yield from dict.fromkeys(line for search in searches for line in _beginnings(search))
     at_most = [*finals, *(search.cells[0] for search in searches for _ in range(search.most_trials))]
     jobs = [LaunchedRun(config, words, "", run_folder(config)) for config, words in at_most if config.launcher.on_slurm]
     yield from spending(jobs, "at the most, the search and the final runs take")
+
+
+def _beginnings(search: Search) -> Iterator[str]:
+    """Show the first values of a method's numbers, because their scale is a guess."""
+    for key, scale, values in zip(search.keys, search.grid.scales, zip(*search.points, strict=True), strict=True):
+        if key not in RATES and not scale.is_listed:
+            first = [f"{value:g}" for value in sorted({*values})]
+            yield f"{key} begins with {', '.join(first)}; to try only your own values, write {key}=tune:A:B:C"

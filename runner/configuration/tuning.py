@@ -1,66 +1,165 @@
-"""Checks the settings of `optimizer.lr=tune`. `runner.tuning` does the search."""
+"""Checks the keys that are `tune`, and the settings of their search. `runner.tuning` does the search.
 
+A method's number may also be `tune:0.1`, which begins there, or `tune:0.01:0.1:1`, which tries only these values.
+"""
+
+import copy
 import math
+from collections.abc import Mapping
 from dataclasses import asdict
+from typing import Any
 
+from distsgd.core.conf.build import as_config_error, dotted, fits, locate, parameters_of
 from distsgd.runner.data.files import notes
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.settings.config import RATES, TUNE, check_target, select
+from distsgd.runner.settings.config import RATES, TUNE, check_target, has, select
 from distsgd.runner.settings.identity import ledger_entry
-from distsgd.runner.settings.schema import Config, Settings, TuningSchema
+from distsgd.runner.settings.schema import Config, Node, Settings, TuningSchema
 
 ANY_RATE = 0.01  # where a search begins if the optimizer has no default
+OF_A_METHOD = ("algorithm", "compression", "optimizer")  # the groups whose numbers can be tuned
 
 
 def is_open(config: Settings) -> bool:
-    """Return whether a run's rate is provisional, because its search is still to come."""
+    """Return whether some of a run's values are provisional, because its search is still to come."""
     return config.tuning.key is not None and "tuning.key" not in config.typed
 
 
-def open_key(config: Settings) -> str | None:
-    """Return the key whose value is `tune`, if there is one."""
-    return next((key for key in RATES if select(config, key) == TUNE), None)
+def begin_at_defaults(config: Settings, options: Node) -> None:
+    """Turn `tune` into `tune:DEFAULT` where it has replaced a number of the merged option files."""
+    for key in _marked(config):
+        if key not in RATES and select(config, key) == TUNE and type(default := select(options, key)) in (int, float):
+            _set(config, key, f"{TUNE}:{default}")
+
+
+def open_keys(config: Settings) -> list[str]:
+    """Return the keys that are to be tuned, the rate first. If a key takes no number, `tune` is just a word."""
+    marked = sorted(_marked(config), key=lambda key: (key not in RATES, key != RATES[0], key))
+    return [
+        key
+        for key in marked
+        if key in RATES or (_fits(config, key, 1) and not isinstance(_default(config, key), str | bool))
+    ]
 
 
 def make_provisional(config: Settings) -> None:
-    """Replace `tune` by the optimizer's default, so that the run can be checked before the search."""
-    if (key := open_key(config)) is None:
+    """Replace each `tune` by a default, so that the run can be checked before the search."""
+    if not (keys := open_keys(config)):
         return
-    optimizer = config.optimizer
-    name = key.partition(".")[2]
+    for key in keys:
+        require(not config.timing_only, key, TUNE, "problem=none trains nothing", "leave it out")
+        is_idle = config.problem.kind == "consensus" and key.startswith("optimizer.")
+        require(not is_idle, key, TUNE, "problem=consensus has no gradients", "leave it out")
+        problem = "needs all results on one machine, and launcher.rendezvous has several"
+        remedy = "tune with launcher=simulated, or use launcher=slurm"
+        require(not config.launcher.rendezvous, key, TUNE, problem, remedy)
+        if key in RATES:
+            _set(config, key, _provisional_rate(config, key))
+            continue
+        first, *others = _given(config, key)
+        _set(config, key, first)
+        if others:
+            config.setdefault("to_try", {})[key] = [first, *others]
+    config["tuning"]["key"] = "+".join(keys)
+
+
+def refusal_of(config: Config, values: Mapping[str, float]) -> ConfigError | None:
+    """Return why a resolved run's method, compression or optimizer refuses these values, or None if none does."""
+    import torch
+
+    from distsgd.runner.configuration.factories import make_span
+    from distsgd.runner.configuration.method import resolve_method
+    from distsgd.runner.configuration.resolve import steps_of
+    from distsgd.runner.problems.optimizer import LocalOptimizer
+
+    if not (values := {key: value for key, value in values.items() if key not in RATES}):
+        return None
+    changed = copy.deepcopy(config)
+    for key, value in values.items():
+        _set(changed, key, value)
+    per_epoch = round(steps_of(config) / config.epochs)
+    try:
+        resolve_method(changed)
+        LocalOptimizer(changed.optimizer, changed.schedule, torch.zeros(1), make_span(changed, per_epoch))
+    except (ConfigError, AssertionError) as error:
+        return as_config_error(error, next(iter(values)))
+    return None
+
+
+def _marked(config: Settings) -> list[str]:
+    values = dotted({group: config.get(group) for group in OF_A_METHOD})
+    return [key for key, value in values.items() if isinstance(value, str) and value.partition(":")[0] == TUNE]
+
+
+def _set(config: Settings, key: str, value: object) -> None:
+    path, _, name = key.rpartition(".")
+    select(config, path)[name] = value
+
+
+def _fits(config: Settings, key: str, value: object) -> bool:
+    path, _, name = key.rpartition(".")
+    target = select(config, path).get("_target_")
+    return target is None or fits(locate(target, path), name, value)
+
+
+def _default(config: Settings, key: str) -> Any:
+    """Return the default in the signature of the class that takes the key."""
+    path, _, name = key.rpartition(".")
+    target = select(config, path).get("_target_")
+    return getattr(parameters_of(locate(target, path)).get(name), "default", None) if target else None
+
+
+def _given(config: Settings, key: str) -> list[float]:
+    """Return the numbers after `tune`, or else the default. They are of type int if the key is a whole number."""
+    typed, default = select(config, key), _default(config, key)
+    remedy = f"write {key}=tune:1 to begin at 1, or {key}=tune:1:2:5 to try only these values"
+    words = typed.split(":")[1:]
+    require(words or type(default) in (int, float), key, typed, "has no default at which to begin", remedy)
+    try:
+        numbers = [int(word) if word.lstrip("-").isdigit() else float(word) for word in words] or [default]
+    except ValueError:
+        numbers = [math.nan]
+    require(all(map(math.isfinite, numbers)), key, typed, "must have finite numbers between its colons", remedy)
+    is_declared = not _fits(config, key, TUNE)
+    is_real = _fits(config, key, 0.5) and (is_declared or float in map(type, [default, *numbers]))
+    return [*map(float, numbers)] if is_real else numbers
+
+
+def _provisional_rate(config: Settings, key: str) -> float | None:
+    optimizer, name = config.optimizer, key.partition(".")[2]
     if name == "reference_lr":
         problem = f"has no effect, because optimizer.lr={optimizer.get('lr')} sets the rate"
         require(optimizer.get("lr") is None, key, TUNE, problem, "type optimizer.lr=tune instead")
-    require(not config.timing_only, key, TUNE, "problem=none trains nothing", "leave it out")
-    require(config.problem.kind != "consensus", key, TUNE, "problem=consensus has no gradients", "leave it out")
-    problem = "needs all results on one machine, and launcher.rendezvous has several"
-    require(not config.launcher.rendezvous, key, TUNE, problem, "tune with launcher=simulated, or use launcher=slurm")
     is_derived = name == "lr" and (optimizer.get("reference_lr") or config.choices["optimizer"] == "fine_tuning")
-    optimizer[name] = ledger_entry(config, "optimizer").get(name) or (None if is_derived else ANY_RATE)
-    config["tuning"]["key"] = key
+    return ledger_entry(config, "optimizer").get(name) or (None if is_derived else ANY_RATE)
 
 
 def resolve_settings(config: Config) -> None:
     """Drop the settings of the search from runs whose results do not depend on them."""
-    if key := open_key(config):
+    for key in open_keys(config):
         raise ConfigError(key, TUNE, "makes many runs, and only run-experiment can do that", "give a number here")
     if "tuning" not in config:
         return
     settings = config.tuning
     if settings.key is None:
         for typed in (each for each in config.typed if each.startswith("tuning.")):
-            notes[f"{typed}: has no effect without optimizer.lr=tune"] = None
+            notes[f"{typed}: has no effect without optimizer.lr=tune, or another key that is tune"] = None
+    elif "tuning.start" in config.typed and {*settings.keys}.isdisjoint(RATES):
+        notes[f"tuning.start: is only for the rate; write {settings.keys[0]}=tune:{settings.start} instead"] = None
+    for key in settings.keys:
+        is_known = has(config, key) and key.partition(".")[0] in OF_A_METHOD
+        require(is_known, "tuning.key", settings.key, "is set by the search", "write KEY=tune, as in optimizer.lr=tune")
     if settings.key is None or settings.trial:
         config["tuning"] = asdict(TuningSchema(wait=settings.wait, key=settings.key, trial=settings.trial))
 
 
 def check_resolved(config: Config) -> None:
-    """Check the settings of a run whose rate is tuned."""
+    """Check the settings of a run with tuned values."""
     settings = config.tuning
     if settings.key is None or settings.trial:
         return
     _check_seeds(config)
-    problem = "would score the final runs on the samples that chose their rate"
+    problem = "would score the final runs on the samples that chose their values"
     held = config.evaluation.validation
     require(not held, "evaluation.validation", held, problem, f"write tuning.validation={held} instead")
     factor, start, share = settings.factor, settings.start, settings.validation

@@ -4,7 +4,7 @@ import math
 from collections.abc import Iterable
 
 from distsgd.runner.report.curves import costs_of_target
-from distsgd.runner.report.derived import TUNED_TO
+from distsgd.runner.report.derived import TUNED_TO, tuned_values
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.metrics import score_written
 from distsgd.runner.runs.order import shorten
@@ -19,7 +19,8 @@ def cautions(rows: list[Row]) -> list[str]:
     if relapsed := relapses(row["run"] for row in rows):
         notes.append(f"Caution: {relapsed}.")
     if twin := next((row for row in rows if TUNED_TO in (row.get("provenance") or "")), None):
-        remedy = f"select one by its rate, as in --where lr={twin['tuned_lr']:g}"
+        conditions = " ".join(f"--where {key}={value:g}" for key, value in tuned_values(twin).items())
+        remedy = f"select one by what was chosen, as in {conditions}"
         notes.append(f'The runs marked "{TUNED_TO}" come from different searches with the same settings; {remedy}.')
     return notes
 

@@ -11,6 +11,7 @@ from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.order import grouped
 from distsgd.runner.settings.config import RATES
 from distsgd.runner.settings.identity import PROVENANCE, method, settings_in
+from distsgd.runner.settings.schema import TuningSchema
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -41,7 +42,7 @@ def records(frame: Frame) -> list[Row]:
 
 def tell_apart(runs: Iterable[Row]) -> list[Row]:
     """Return copies of the runs with the labels that tables and figures show."""
-    return share_settings(with_tuned_rates(with_hidden_settings(with_shards(with_provenance(runs)))))
+    return share_settings(with_tuned_values(with_hidden_settings(with_shards(with_provenance(runs)))))
 
 
 def with_hidden_settings(rows: list[Row]) -> list[Row]:
@@ -50,25 +51,45 @@ def with_hidden_settings(rows: list[Row]) -> list[Row]:
         configured = [row["run"].settings for row in alike] if len(alike) > 1 else []
         for key in differing(configured):
             follows_seed = all(each.get(key) == each.get("seed") for each in configured)
-            if key not in ("lr", "problem.batched", *RATES, *PROVENANCE) and not follows_seed:
+            if key not in ("lr", "problem.batched", *RATES, *PROVENANCE, *tuned_keys(alike[0])) and not follows_seed:
                 for row, settings in zip(alike, configured, strict=True):
                     told = [row.get("settings"), f"{key}={as_typed(settings.get(key))}"]
                     row["settings"] = ", ".join(filter(None, told))
     return rows
 
 
-def with_tuned_rates(rows: list[Row]) -> list[Row]:
-    """Move each tuned rate from `lr` to `tuned_lr`, because it is a result, and so separates no runs.
+def tuned_keys(row: Row) -> list[str]:
+    """Return the keys whose values a search has chosen for a run. Either kind of rate is `lr`."""
+    return ["lr" if key in RATES else key for key in TuningSchema(key=row.get("tuned")).keys]
 
-    Only if two searches have chosen different rates for the same run does `provenance` keep the rates apart.
+
+def tuned_column(key: str) -> str:
+    """Name the column of a tuned key: `tuned_lr`, `tuned_mu` or `tuned_optimizer.momentum`."""
+    return f"tuned_{key if key == 'algorithm.lr' else key.removeprefix('algorithm.')}"
+
+
+def tuned_values(row: Row) -> Row:
+    """Return what a search has chosen for a run, by key."""
+    run = row["run"]
+    found = {key: run.values.get("lr") if key == "lr" else run.settings.get(key) for key in tuned_keys(row)}
+    return {key: value for key, value in found.items() if value is not None}
+
+
+def with_tuned_values(rows: list[Row]) -> list[Row]:
+    """Give each tuned value a column such as `tuned_lr`, because it is a result, and so separates no runs.
+
+    Only if two searches have chosen different values for the same run does `provenance` keep them apart.
     """
     for alike in grouped((row for row in rows if row.get("tuned")), _ALL_BUT_RATE_AND_SEED).values():
-        has_twins = len({(row.get("seed"), row.get("lr")) for row in alike}) > len({row.get("seed") for row in alike})
-        for row in alike:
-            if has_twins and row.get("lr") is not None:
-                row["provenance"] = ", ".join(filter(None, [row.get("provenance"), f"{TUNED_TO} {row['lr']:g}"]))
-            row["tuned_lr"] = row.get("lr")
-            row["lr"] = TUNED
+        chosen = [(row, tuned_values(row)) for row in alike]
+        fixed = {(row.get("seed"), None if "lr" in tuned_keys(row) else row.get("lr")) for row in alike}
+        has_twins = len({(row.get("seed"), row.get("lr"), *values.values()) for row, values in chosen}) > len(fixed)
+        for row, values in chosen:
+            if has_twins and values:
+                words = " and ".join(f"{value:g}" for value in values.values())
+                row["provenance"] = ", ".join(filter(None, [row.get("provenance"), f"{TUNED_TO} {words}"]))
+            row |= {tuned_column(key): values.get(key) for key in tuned_keys(row)}
+            row |= {"lr": TUNED} if "lr" in tuned_keys(row) else {}
     has_provenance = any(row.get("provenance") for row in rows)
     return [{"provenance": ""} | row for row in rows] if has_provenance else rows
 

@@ -15,6 +15,8 @@ from distsgd.runner.report.derived import (
     records,
     said_once,
     tell_apart,
+    tuned_column,
+    tuned_keys,
     with_scaling,
 )
 from distsgd.runner.report.over_a_run import value_of
@@ -64,7 +66,7 @@ SETTINGS = (
     *("method", "algorithm", "variant", "nodes", "workers", "seed", "identity", *SHOWN, *_IF_NEEDED),
     *("time_as_for", "scale", "provenance", "shards", "tuned", "trial"),
 )
-_NO_SETTINGS = ("status", "group", "staleness", "run", "inapplicable", "tuned_lr", "error", "recorded")  # in a frame
+_NO_SETTINGS = ("status", "group", "staleness", "run", "inapplicable", "error", "recorded")  # columns of a frame
 _ONLY_IF_SHARED = ("nodes", "global_batch_size", "settings", "sampling", "topology", "optimizer")
 _PHRASES = {
     "experiment": "experiment {}",
@@ -259,7 +261,8 @@ def shown_scores(runs: Iterable[Row]) -> list[str]:
 
 def check_keys(option: str, keys: Sequence[str] | None, frame: Frame, also: Iterable[str] = ()) -> None:
     """Refuse a key that is neither a setting of these runs nor in `also`."""
-    allowed = set(frame.columns) - {*_NO_SETTINGS, *METRICS, *own_values.names_in(records(frame))} | {*also}
+    results = *METRICS, *own_values.names_in(records(frame)), *map(tuned_column, tuned_in(frame))
+    allowed = set(frame.columns) - {*_NO_SETTINGS, *results} | {*also}
     for key in keys or ():
         if key not in allowed:
             error = unknown_name(option, key, allowed)
@@ -391,13 +394,19 @@ def stopped_note(frame: Frame) -> list[str]:
     return [f"{count} of {len(frame)} runs stopped early, at a target or for lack of progress."] if count else []
 
 
-def rates_of(runs: Iterable[Row]) -> float | str | None:
-    """Return the tuned rate of some runs, or their range if they have several. A given rate is marked as fixed."""
+def tuned_in(frame: Frame) -> list[str]:
+    """Return the keys that are tuned in any run, the rate first."""
+    return sorted({key for run in records(frame) for key in tuned_keys(run)}, key=lambda key: (key != "lr", key))
+
+
+def chosen_for(runs: Iterable[Row], key: str) -> float | str | None:
+    """Return the tuned value of some runs, or their range if they have several. A given value is marked as fixed."""
     runs = list(runs)
-    rates = sorted({run["tuned_lr"] for run in runs if run.get("tuned_lr") is not None})
-    if not rates and len(given := {run["run"].values.get("lr") for run in runs if "run" in run} - {None}) == 1:
-        return f"{given.pop():g} (fixed)"
-    return f"{rates[0]:g} to {rates[-1]:g}" if len(rates) > 1 else next(iter(rates), None)
+    values = sorted({run.get(tuned_column(key)) for run in runs} - {None})
+    if not values:
+        given = {(run["run"].values if key == "lr" else run["run"].settings).get(key) for run in runs} - {None}
+        return f"{value:g} (fixed)" if len(given) == 1 and is_number(value := given.pop()) else None
+    return f"{values[0]:g} to {values[-1]:g}" if len(values) > 1 else values[0]
 
 
 def diverged_note(frame: Frame) -> list[str]:

@@ -1,4 +1,4 @@
-"""The figure of a search for learning rates: the criterion against the rate, with a panel for each search."""
+"""The figure of a search: the criterion against the tuned value, with a panel for each search and key."""
 
 import math
 import textwrap
@@ -18,7 +18,7 @@ MOST_SEARCHES = 200
 
 
 class Tried(NamedTuple):
-    """The rates of one search, with the criterion's value for each. It is not finite if a run has failed."""
+    """One key's values in a search, with the criterion's value for each. It is not finite if a run has failed."""
 
     name: str
     method: str
@@ -94,11 +94,13 @@ def _draw(axis: "Axes", search: Tried, colour: str) -> None:
         edge = [0.0 if is_top1 else 1.0] * len(failed)  # at the bad end of the axis
         axis.plot(failed, edge, "x", color="0.3", transform=axis.get_xaxis_transform(), clip_on=False, label=label)
     if search.best is not None and math.isfinite(best := search.values[search.best]):
-        axis.plot([search.best], [best], "o", markersize=10, fillstyle="none", color="black", label="chosen rate")
-    axis.set_xscale("log")
-    ticks = rates[:: -(-len(rates) // 4)] if len({*(round(math.log2(rate)) for rate in rates)}) == len(rates) else []
-    if ticks:
-        axis.set_xticks(ticks)
+        axis.plot([search.best], [best], "o", markersize=10, fillstyle="none", color="black", label="chosen")
+    if rates[0] > 0:
+        axis.set_xscale("log")
+    else:
+        axis.set_xscale("symlog", linthresh=min((abs(rate) for rate in rates if rate), default=1), linscale=0.3)
+    if rates[-1] < 4 * rates[0] or rates[0] <= 0 or len({round(math.log2(rate)) for rate in rates}) == len(rates):
+        axis.set_xticks(_apart(axis, rates))
         axis.set_xticks([], minor=True)
     else:
         axis.xaxis.set_major_locator(LogLocator(subs=(1, 2, 5) if rates[-1] < 20 * rates[0] else (1,)))
@@ -110,3 +112,13 @@ def _draw(axis: "Axes", search: Tried, colour: str) -> None:
     axis.set_title(_title(search), fontsize=8, y=1)  # without y, matplotlib measures all ticks to place it
     axis.set_xlabel(search.key)
     axis.set_ylabel(textwrap.fill(search.label, 28))
+
+
+def _apart(axis: "Axes", values: Sequence[float]) -> list[float]:
+    """Return as many of the sorted values as leave room for their labels."""
+    places = axis.xaxis.get_transform().transform(values)
+    kept = [0]
+    for index, place in enumerate(places):
+        if place - places[kept[-1]] > (places[-1] - places[0]) / 4.5:
+            kept.append(index)
+    return [values[index] for index in kept]

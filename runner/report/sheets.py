@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 
 from distsgd.runner.report import captions, frames
 from distsgd.runner.report.alike import SIZES, followers, kept_apart
-from distsgd.runner.report.derived import Frame, records, said_once
+from distsgd.runner.report.derived import Frame, records, said_once, tuned_column
 from distsgd.runner.report.labels import Labels, Theme
 from distsgd.runner.report.naming import for_a_figure
 from distsgd.runner.report.spreading import once_each, spread, spread_note
@@ -83,7 +83,8 @@ def sheet_of(
     notes += followers(frame, of_points)
     hides_rates = has_free_rates and frames.differs(frame, "lr") and not {"lr", *RATES} & {*keys, *axes}
     sheet = Sheet(frame, keys, panels, theme)
-    return replace(sheet, notes=[*notes, *(_rates_note(sheet) if hides_rates or "tuned_lr" in frame else [])])
+    hidden = dict.fromkeys(["lr"] * hides_rates + frames.tuned_in(frame))
+    return replace(sheet, notes=[*notes, *(note for key in hidden for note in _values_note(sheet, key))])
 
 
 def _without_followers(
@@ -106,14 +107,16 @@ def _without_followers(
     return kept, notes
 
 
-def _rates_note(sheet: Sheet) -> list[str]:
-    """List the learning rate of each line."""
+def _values_note(sheet: Sheet, key: str) -> list[str]:
+    """List each line's learning rate, or its tuned value of another key."""
     lines = grouped(records(sheet.frame), sheet.keys)
     varied = [i for i in range(len(sheet.keys)) if i == 0 or len({line[i] for line in lines}) > 1]
     parts = []
     for line, runs in lines.items():
-        if rates := sorted({run["run"].values.get("lr") or 0.0 for run in runs} - {0.0}):
+        values = {run["run"].values.get("lr") or None if key == "lr" else run.get(tuned_column(key)) for run in runs}
+        if rates := sorted(values - {None}):
             shown = [i for i in varied if i == 0 or sheet.keys[i] not in runs[0]["inapplicable"]]
             name = " / ".join(filter(None, (sheet.theme.words(sheet.keys[i], line[i]) for i in shown)))
             parts.append(f"{rates[0]:g}{f' to {rates[-1]:g}' if len(rates) > 1 else ''} for {name}")
-    return [f"Learning rates: {shorten([*dict.fromkeys(parts)], _MOST_RATES)}."] if parts else []
+    title = "Learning rates" if key == "lr" else f"Tuned {key}"
+    return [f"{title}: {shorten([*dict.fromkeys(parts)], _MOST_RATES)}."] if parts else []

@@ -10,7 +10,7 @@ from distsgd.runner.report import baseline, frames
 from distsgd.runner.report.alike import METHOD_KEYS, followers, kept_apart
 from distsgd.runner.report.best import with_best
 from distsgd.runner.report.cautions import cautions
-from distsgd.runner.report.derived import TUNED, Frame, frame_of, records, said_once, share_settings
+from distsgd.runner.report.derived import TUNED, Frame, frame_of, records, said_once, share_settings, tuned_column
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.report.over_a_run import notes_on
 from distsgd.runner.report.provenance import with_provenance
@@ -37,7 +37,6 @@ LISTED = (
 """The columns of each list of runs in CSV and JSON."""
 _DEFAULT_VALUES = ("speedup_over_one", "epoch_time_s", "compute_share", "wait_share", "data_share", "bytes_sent")
 _SPARE = {"method": 2, "workers": 2, "seed": 3, "evaluated_model": 3, "model": 5, "dataset": 6}  # see Column.spare
-_RATE = Column("tuned_lr", "tuned lr", "count")
 _REASON = Column("reason", "reason", wraps=True)
 _EXPLANATIONS = {
     ("compute_share", "wait_share", "data_share"): (
@@ -110,17 +109,17 @@ def comparison(frame: Frame, by: Sequence[str] | None = None, values: Sequence[s
     frame, keys = kept_apart(frame, keys, values)
     means = records(frames.fold(frame, keys, values))
     groups = grouped(records(frame), keys)
-    has_rates = _has_rates(frame, keys, values)
+    tuned = _tuned(frame, keys, values)
     columns = [*(_setting_column(key, means) for key in keys), Column("runs", "n", "count")]
     rows = [
         [
             *(Cell(mean[column.key]) for column in columns),
-            *([Cell(frames.rates_of(runs))] if has_rates else []),
+            *(Cell(frames.chosen_for(runs, key)) for key in tuned),
             *(_mean(mean, value, runs) for value in values),
         ]
         for mean, runs in zip(means, groups.values(), strict=True)
     ]
-    columns += [_RATE] if has_rates else []
+    columns += map(_tuned_column, tuned)
     columns += [_value_column(value, frame) for value in values]
     notes = _notes(frame, keys, values, rows)
     if fewer := [metric_of(key).header for key in values if any(0 < row[f"{key}_n"] < row["runs"] for row in means)]:
@@ -153,7 +152,8 @@ def pivot(frame: Frame, rows: str, columns: str, values: Sequence[str] | None = 
     means = dict(zip(runs, records(frames.fold(frame, keys, values)), strict=True))
     shown = [_value_column(value, frame) for value in values]
     hides_rates = "lr" not in keys and frames.differs(frame, "lr", [*down, "global_batch_size"])
-    shown += [_RATE] if hides_rates or _has_rates(frame, keys, values) else []
+    tuned = [*dict.fromkeys(["lr"] * hides_rates + _tuned(frame, keys, values))]
+    shown += map(_tuned_column, tuned)
     heads, body, reasons = [_setting_column(key, [*means.values()]) for key in down], [], []
     for top, model in models.items():
         suffix = f" ({EVALUATED[model[0]]})" if model_in_header else ""
@@ -164,7 +164,7 @@ def pivot(frame: Frame, rows: str, columns: str, values: Sequence[str] | None = 
         body.append([*map(Cell, side)])
         for top, own in cells.items():
             body[-1] += [_grid_cell(means.get((*side, top), {}), value, own) for value in values]
-            body[-1] += [Cell(frames.rates_of(own))] if _RATE in shown else []
+            body[-1] += [Cell(frames.chosen_for(own, key)) for key in tuned]
         reasons.append(_why_in_cells(columns, cells))
     title = f"{', '.join(map(header_of, asked))} by {header_of(columns)}"
     title += f": {shown[0].header}" if len(values) == 1 else ""
@@ -231,16 +231,21 @@ def _grid_column(column: Column, setting: str, top: Any, suffix: str, is_alone: 
     text = f"{top:g}" if isinstance(top, float) else str(top)
     label = f"{header_of(setting)} {text}"
     header = label + suffix if is_alone else f"{label}{suffix}: {column.header}"
-    if column == _RATE:
-        return Column(f"{column.key}[{setting}={top}]", "lr", column.kind, parts=((column.key, "lr"), ("lr", "lr")))
+    if not column.measured:  # a tuned value
+        name = column.header.removeprefix("tuned ")
+        return Column(f"{column.key}[{setting}={top}]", name, column.kind, parts=((column.key, name), (name, name)))
     parts = ((text, label), (label, label), (column.key, column.header), (column.header, column.header))
     return replace(column, key=f"{column.key}[{setting}={top}]", header=header, parts=parts)
 
 
-def _has_rates(frame: Frame, keys: Sequence[str], values: Sequence[str]) -> bool:
-    """Return whether the table needs a column for tuned rates, because nothing else shows them."""
-    is_shown = "lr" in (*keys, *values) and TUNED not in {*frame["lr"]}
-    return "tuned_lr" in frame and not is_shown and "tuned_lr" not in values
+def _tuned(frame: Frame, keys: Sequence[str], values: Sequence[str]) -> list[str]:
+    """Return the tuned keys that need a column, because nothing else shows them."""
+    shown = {*keys, *values} - ({"lr"} if TUNED in {*frame.get("lr", ())} else set())
+    return [key for key in frames.tuned_in(frame) if shown.isdisjoint([key, tuned_column(key)])]
+
+
+def _tuned_column(key: str) -> Column:
+    return Column(tuned_column(key), tuned_column(key).replace("_", " ", 1), "count")
 
 
 def _exported(row: Row, key: str) -> Any:

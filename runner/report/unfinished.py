@@ -14,8 +14,8 @@ from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.order import Key, shorten
 from distsgd.runner.runs.run import ACTIVE, COUNTS, Run
 from distsgd.runner.settings.config import RATES, TUNE
-from distsgd.runner.settings.identity import PROVENANCE
-from distsgd.runner.settings.schema import Config
+from distsgd.runner.settings.identity import IN_VARIANT, PROVENANCE, variant
+from distsgd.runner.settings.schema import Config, TuningSchema
 
 NOT_STARTED = "not started"
 _NOT_TUNED = "not tuned"
@@ -27,7 +27,6 @@ _SETUP = (
 )
 _DESCRIBED = (*_SETUP, "seed", "split_fingerprint", "settings", "data", "device", "backend", "judged_by")
 _OF_SEARCHES = ("tuning.", *(f"evaluation.{key}=" for key in ("own", "stop_at", "stop_diverged", "validation")))
-_OF_RATES = tuple(f"{key}=" for key in RATES)
 _LONGEST_REASON = 100
 
 
@@ -96,7 +95,7 @@ def with_stand_ins(runs: Iterable[Run]) -> list[Run]:
 
 
 def of_searches(configs: Iterable[Config], runs: Iterable[Run]) -> list[Run]:
-    """Return the stand-ins for final runs whose searches have chosen no rate. `runs` include the trials."""
+    """Return the stand-ins for final runs whose searches have chosen nothing. `runs` include the trials."""
     searches = _searches(map(stand_in, runs))
     finals = [stand_in(Run(run_folder(config), "", "foreign"), config) for config in configs]
     return [_untuned(run, run.known, searches.get(_search_of(run), [])) for run in finals if isinstance(run, StandIn)]
@@ -112,7 +111,21 @@ def _searches(runs: Iterable[Run]) -> dict[Key, list[Run]]:
 def _search_of(run: Run) -> Key:
     """Return what the trials of a search have in common with its final runs."""
     setup = [key for key in _SETUP if key != "epochs" or not _counts_steps(run)]
-    return *map(run.values.get, setup), *sorted(_other_settings(run))
+    values = run.values | {"variant": ", ".join(sorted(_untuned_in(run, "variant")))}
+    return *map(values.get, setup), *sorted(_other_settings(run)), *_searched(run)
+
+
+def _searched(run: Run) -> list[str]:
+    """Return the keys of the search that a trial or a final run belongs to."""
+    key = run.values.get("tuned") or run.settings.get("tuning.key") or RATES[1]
+    return TuningSchema(key=key).keys
+
+
+def _untuned_in(run: Run, listing: str) -> list[str]:
+    """Return the parts of a run's `variant` or `settings` that its search does not choose."""
+    names = {key.removeprefix("algorithm.") for key in _searched(run)}
+    names |= {*RATES} if names & {*RATES} else set()
+    return [part for part in (run.values.get(listing) or "").split(", ") if part.partition("=")[0] not in {"", *names}]
 
 
 def _counts_steps(run: Run) -> bool:
@@ -121,8 +134,7 @@ def _counts_steps(run: Run) -> bool:
 
 
 def _other_settings(run: Run) -> list[str]:
-    parts = (run.values.get("settings") or "").split(", ")
-    return [part for part in parts if part and not part.startswith(_OF_SEARCHES + _OF_RATES)]
+    return [part for part in _untuned_in(run, "settings") if not part.startswith(_OF_SEARCHES)]
 
 
 def _of_trials(trials: Sequence[Run], finals: Sequence[Run]) -> Run | None:
@@ -130,10 +142,13 @@ def _of_trials(trials: Sequence[Run], finals: Sequence[Run]) -> Run | None:
     run = stand_in(replace(trials[0], summary=None))
     if not isinstance(run, StandIn):
         return None
-    key = (run.config.get("tuning") or {}).get("key") or RATES[0]
+    keys = _searched(trials[0])
+    key = "+".join(keys)
     others = [part for final in finals[:1] for part in final.values["settings"].split(", ")]
-    settings = [*_other_settings(run), *(part for part in others if part.startswith(_OF_SEARCHES)), f"{key}={TUNE}"]
+    settings = [*_other_settings(run), *(part for part in others if part.startswith(_OF_SEARCHES))]
+    settings += [f"{each}={TUNE}" for each in keys if not each.startswith(IN_VARIANT)]
     known = run.known | {"settings": ", ".join(settings), "trial": None, "tuned": key, "seed": None}
+    known["variant"] = variant(Config(run.config | {"tuning": {"key": key}}))
     if _counts_steps(run):
         same_length = (each for each in finals if _other_settings(each) == _other_settings(run))
         known["epochs"] = next((each.values["epochs"] for each in same_length), known["epochs"])
@@ -142,12 +157,15 @@ def _of_trials(trials: Sequence[Run], finals: Sequence[Run]) -> Run | None:
 
 def _untuned(run: StandIn, known: Row, trials: Sequence[Run]) -> Run:
     endings = {*map(status_of, trials)}
+    has_rate = _searched(run)[0] in RATES
     if endings and endings <= {"diverged", "failed"}:
         cause = next(filter(None, (reason_of(trial) for trial in trials if trial.summary is None)), "")
-        reason = f"every rate {' or '.join(sorted(endings))}" + (f" ({cause})" if cause else "")
+        reason = f"every {'rate' if has_rate else 'value'} {' or '.join(sorted(endings))}" + (
+            f" ({cause})" if cause else ""
+        )
     else:
         reason = "its search is running" if endings & {*ACTIVE} else "its search has not finished"
-    return replace(run, status=_NOT_TUNED, state={"reason": reason}, known=known | {"lr": None})
+    return replace(run, status=_NOT_TUNED, state={"reason": reason}, known=known | ({"lr": None} if has_rate else {}))
 
 
 def status_of(run: Run) -> str:

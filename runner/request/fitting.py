@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from distsgd.core.conf import letters, names
 from distsgd.core.conf.build import locate, parameters_of, targets
 from distsgd.core.conf.options import RUNNER_KEYS
+from distsgd.runner.configuration.tuning import make_provisional
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.request.own_code import with_targets
@@ -113,6 +114,7 @@ def uses_graph(config: Composed) -> bool:
 
     own = Config(copy.deepcopy(config))
     try:
+        make_provisional(own)
         drop_unused_method_settings(own)
         return make_algorithm(own).topology != "none"
     except ConfigError:  # planning reports it

@@ -23,14 +23,14 @@ from omegaconf import DictConfig, OmegaConf, errors, open_dict
 
 from distsgd import models
 from distsgd.core.graphs.naming import is_path, short_name
-from distsgd.runner.configuration import protection
+from distsgd.runner.configuration import protection, tuning
 from distsgd.runner.errors import require
 from distsgd.runner.request import fitting, hydra_errors, own_code
 from distsgd.runner.request.option_files import OwnFolders
 from distsgd.runner.request.request import ComposedRun, Request
 from distsgd.runner.request.typed import refusal
 from distsgd.runner.settings import yaml_numbers
-from distsgd.runner.settings.config import MOST_RUNS, checked, has, plain, select
+from distsgd.runner.settings.config import MOST_RUNS, TUNE, checked, has, plain, select
 from distsgd.runner.settings.schema import Composed, Node
 
 ESSENTIAL_OPTIMIZERS = ("plain_sgd", "signed_sgd", "inner_muon")
@@ -148,7 +148,10 @@ class Composer:
     def _cell(self, words: Sequence[str]) -> ComposedRun:
         typed = [word for word in words if not _parse(word).is_hydra_override()]
         alike, values = self._alike_of(words)
-        return finished(alike.with_values(values, typed), typed)
+        config = alike.with_values(values, typed)
+        if any(word.endswith(f"={TUNE}") for word in typed):
+            tuning.begin_at_defaults(config, alike.options)
+        return finished(config, typed)
 
     def _alike_of(self, words: Sequence[str]) -> tuple[Alike, list[Override]]:
         """Return the template of the options that the words choose, and the values that they set."""

@@ -15,7 +15,7 @@ from distsgd.errors import ConfigError, as_typed, require
 from distsgd.runner.settings import corrections
 from distsgd.runner.settings.schema import Composed, Config, Settings
 
-RATES = ("optimizer.reference_lr", "optimizer.lr")  # the keys whose value may be TUNE
+RATES = ("optimizer.reference_lr", "optimizer.lr")
 TUNE = "tune"
 CHOICES = {
     "device": ("auto", "cpu", "cuda"),
@@ -26,7 +26,6 @@ CHOICES = {
     "evaluation.own": ("always", "end"),
     "recording.tracker": ("none", "tensorboard", "wandb", "trackio", None),
     "tuning.by": ("score", "loss", "train_loss", "steps", "time"),
-    "tuning.key": (None, *RATES),
     "server.placement": ("beside_0", "own"),
     "problem.dtype": ("float32", "float64"),
     "problem.autocast": (None, "bfloat16"),
@@ -117,7 +116,7 @@ def checked(config: Composed, typed: Sequence[str] = ()) -> Composed:
             raise ConfigError(key, value, f"must be one of {', '.join(map(as_typed, allowed))}")
     for key in RATES:
         if (value := select(config, key)) not in (None, TUNE):
-            _check_positive(key, value, "must be a positive number, or tune")
+            _check_positive(key, value, "must be a positive number, or tune (which begins at tuning.start)")
     for key in SHARES:
         if (value := select(config, key)) is not None:
             require(type(value) in (int, float) and 0 <= value < 1, key, value, "must be a share below 1, such as 0.1")

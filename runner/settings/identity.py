@@ -25,11 +25,12 @@ from distsgd.runner.settings.schema import Settings
 GROUPS = ("algorithm", "topology", "dataset", "sampling", "model", "problem", "optimizer", "schedule", "compression")
 NAMED = ("algorithm", "topology", "dataset", "model", "optimizer", "schedule", "sampling")
 """The groups whose option or class a summary names."""
+IN_VARIANT = ("algorithm.", "compression.")
 VIRTUAL_GROUPS = ("cluster", "cost", "failures")
 WITHOUT_TRAINING = {"dataset": "digits", "model": "mlp"}
 """With problem=none these groups have no effect, so the identity always holds these options."""
 OUTSIDE = {
-    "choices", "typed", "colon_targets", "servers", "asynchronous", "evaluated_model",
+    "choices", "typed", "colon_targets", "to_try", "servers", "asynchronous", "evaluated_model",
     "judged_by", "tokens_per_sample", "bytes_per_token", "speedups", "flops_per_sample", "gossips",
     "launcher", "results_dir", "rerun", "dry_run", "checkpoint_every", "data", "offload", "save_model",
     "record_every", "warmup_iterations", "tensorboard", "recording", "checkpoint_every_s",
@@ -221,7 +222,13 @@ def variant(config: Settings) -> str:
     changed.pop("_target_", None)
     if config.compression:
         changed |= {"compression": chosen(config, "compression")} | _changed_in(config, "compression")
+    changed |= {key.removeprefix("algorithm."): TUNE for key in _chosen_by_search(config) if key.startswith(IN_VARIANT)}
     return ", ".join(f"{key}={as_typed(value)}" for key, value in changed.items())
+
+
+def _chosen_by_search(config: Settings) -> list[str]:
+    """Return the keys whose values are results, so that names show `tune` in their place."""
+    return [] if config.tuning.trial else config.tuning.keys
 
 
 def settings_in(variant: str) -> dict[str, str]:
@@ -272,9 +279,10 @@ def settings_told(config: Settings) -> list[str]:
             changed["optimizer.lr"] = lr
         if group not in ("algorithm", "compression"):
             changed |= _changed_in(config, group)
-    if (tuned := changed.pop("tuning.key", None)) and not config.tuning.trial:  # the rate is a result
-        hidden = (hidden | {*RATES}) - {tuned}
-        changed[tuned] = TUNE
+    hidden.add("tuning.key")
+    for tuned in _chosen_by_search(config):
+        hidden = (hidden | {*RATES}) - {tuned} if tuned in RATES else hidden
+        changed |= {} if tuned.startswith(IN_VARIANT) else {tuned: TUNE}
     return [f"{key}={as_typed(value)}" for key, value in changed.items() if key not in hidden]
 
 

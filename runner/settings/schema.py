@@ -48,6 +48,11 @@ class TuningSchema:
     key: str | None = None
     trial: bool = False
 
+    @property
+    def keys(self) -> list[str]:
+        """The keys that are tuned. `key` joins them with +."""
+        return self.key.split("+") if self.key else []
+
 
 @dataclass
 class ServerSchema:
@@ -256,7 +261,7 @@ class Settings(_Attributes, dict[str, Any]):
 
     @property
     def tuning(self) -> TuningSchema:
-        """The settings of the search for a rate. Older configurations have none."""
+        """The settings of the search for tuned values. Older configurations have none."""
         return TuningSchema(**self.get("tuning", {}))
 
     @property

@@ -20,7 +20,7 @@ def gpu_of(config: Config) -> str | None:
 
 
 def _tuning(config: Config) -> Row:
-    """Mark a tuning run, or a run whose rate a search has chosen."""
+    """Mark a tuning run, or a run whose values a search has chosen."""
     settings = config.tuning
     if settings.trial:
         return {"trial": True}

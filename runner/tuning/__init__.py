@@ -1,1 +1,1 @@
-"""The search for learning rates: `optimizer.lr=tune`."""
+"""The search for the best value of a setting: `optimizer.lr=tune`, `algorithm.mu=tune`."""

@@ -1,62 +1,108 @@
-"""Which rates a search tries. It is a pure function of their outcomes, so a repeated command takes the same way."""
+"""Which values a search tries. It is a pure function of their outcomes, so a repeated command takes the same way.
+
+It tries all neighbours of the best point so far. These include the diagonal ones, because a rate often has to fall
+as a momentum rises.
+"""
 
 import math
-from collections.abc import Generator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import product
 
-from distsgd.runner.tuning.outcomes import Outcome, best_of
+from distsgd.runner.tuning.outcomes import Outcome, Point, best_of
+from distsgd.runner.tuning.scales import AROUND, ZERO, Scale
 
-ANCHOR = 0.1  # without `tuning.start`, all searches share one grid, which has this rate
-LARGEST = 1e5
+Place = tuple[float, ...]  # on each scale
 
 
 @dataclass(frozen=True)
 class Grid:
-    """The rates `start` x `factor` ** place, where a place is a whole number until the search refines it."""
+    """All combinations of the values of some scales, as far as the method `allows` them."""
 
-    start: float
-    factor: float
+    scales: Sequence[Scale]
     refine: int
-    most_rates: int  # before refining
+    most_rates: int  # before refining, if there is one key
+    allows: Callable[[Point], bool] = lambda _: True
 
-    def rate(self, place: float) -> float:
-        return float(f"{self.start * self.factor**place:.4g}")
+    @property
+    def most_points(self) -> int:
+        free = sum(not scale.is_listed for scale in self.scales)
+        return self._before_refining + self.refine * (len(AROUND) ** free - 1)
 
-    def rounds(self, outcomes: Mapping[float, Outcome]) -> Generator[list[float]]:
-        """Yield the rates of each round. The caller adds their `outcomes` before it asks for the next."""
-        places: list[float] = []
-        new: list[float] = [-1, 0, 1]
-        while new:
-            yield [*map(self.rate, new)]
-            places = sorted([*places, *new])
-            new = [place for place in self._wider(places, outcomes) if self.rate(place) < LARGEST]
-            new = new[: self.most_rates - len(places)]
-        for level in range(1, self.refine + 1):
-            rate = best_of(outcomes)
-            if not outcomes[rate].is_useful:
-                return
-            best = next(place for place in places if self.rate(place) == rate)
-            new = [best - 0.5**level, best + 0.5**level]
-            yield [*map(self.rate, new)]
-            places += new
+    @property
+    def _before_refining(self) -> int:
+        first = math.prod(len(scale.first) for scale in self.scales)
+        return first if all(scale.is_listed for scale in self.scales) else first * self.most_rates // len(AROUND)
 
-    def _wider(self, places: list[float], outcomes: Mapping[float, Outcome]) -> list[float]:
-        """Go beyond an edge that has the best rate. If no rate was of any use, the best one says nothing.
+    def rounds(self, outcomes: Mapping[Point, Outcome]) -> Generator[list[Point], None, list[int]]:
+        """Yield the points of each round. The caller adds their `outcomes` before it asks for the next.
 
-        A run that breaks off was unstable, so its rate cannot have been too small.
+        Return the indices of the scales on which the best point is at an edge that only the search's limit has set.
         """
-        lowest, highest = self.rate(places[0]), self.rate(places[-1])
+        tried: dict[Point, Place] = {}
+        new = self._new(product(*(scale.first for scale in self.scales)), tried)
+        while new:
+            yield [*new]
+            tried |= new
+            wanted = self._new(self._wider(tried, outcomes), tried)
+            new = dict([*wanted.items()][: self._before_refining - len(tried)])
+        for level in range(1, self.refine + 1):
+            best = best_of(outcomes)
+            if outcomes[best].is_useful and (new := self._new(_around(tried[best], 0.5**level), tried)):
+                yield [*new]
+                tried |= new
         best = best_of(outcomes)
-        is_lost = not outcomes[best].is_useful
-        goes_down = is_lost or best == lowest or outcomes[lowest].broke_off
-        goes_up = not outcomes[highest].broke_off and (is_lost or best == highest)
-        return [places[0] - 1] * goes_down + [places[-1] + 1] * goes_up
+        beyond = [point for point in self._new(_around(tried[best], 1), tried) if _moves(point, best) == 1]
+        return [
+            at
+            for at, values in enumerate(zip(*tried, strict=True))
+            if best[at] in (min(values), max(values))
+            and any(not min(values) <= point[at] <= max(values) for point in beyond)
+        ]
+
+    def _new(self, places: Iterable[Place], tried: Mapping[Point, Place]) -> dict[Point, Place]:
+        new: dict[Point, Place] = {}
+        for place in places:
+            values = (scale.value(at) for scale, at in zip(self.scales, place, strict=True))
+            point = tuple(value for value in values if value is not None)
+            if len(point) == len(place) and point not in tried and self.allows(point):
+                new.setdefault(point, place)
+        return new
+
+    def _wider(self, tried: Mapping[Point, Place], outcomes: Mapping[Point, Outcome]) -> list[Place]:
+        """Return the places to try next, the most promising first. If no point was of any use, the best says nothing."""
+        best = tried[point := best_of(outcomes)]
+        is_lost = not outcomes[point].is_useful
+        by_place = {place: outcomes[point] for point, place in tried.items()}
+        places = [] if is_lost else [*_around(best, 1)]
+        has_rate = any(scale.is_rate for scale in self.scales)
+        for at, scale in enumerate(self.scales):
+            places += _beyond_ends(by_place, best, at, scale.is_rate, is_lost and scale.is_rate == has_rate)
+        return sorted(places, key=lambda place: (_moves(place, best), place))
 
 
-def nearest_on_grid(rate: float, factor: float) -> float:
-    """Round a rate to the grid that all searches share.
+def _beyond_ends(tried: Mapping[Place, Outcome], best: Place, at: int, is_rate: bool, is_lost: bool) -> Iterator[Place]:
+    """Lengthen the line of places along the scale `at` through the best one.
 
-    >>> nearest_on_grid(0.19, 2), nearest_on_grid(0.003, 2)
-    (0.2, 0.003125)
+    A run that breaks off was unstable, so its rate cannot have been too small. If 0 is best, a small value may be better.
     """
-    return ANCHOR * factor ** round(math.log(rate / ANCHOR, factor))
+
+    def on_line(place: float) -> Place:
+        return *best[:at], place, *best[at + 1 :]
+
+    line = [place[at] for place in tried if place == on_line(place[at]) and place[at] != ZERO]
+    if not line:
+        return
+    lowest, highest = min(line), max(line)
+    if is_lost or best[at] == ZERO or (is_rate and tried[on_line(lowest)].broke_off):
+        yield on_line(lowest - 1)
+    if is_lost and not (is_rate and tried[on_line(highest)].broke_off):
+        yield on_line(highest + 1)
+
+
+def _around(place: Place, distance: float) -> Iterator[Place]:
+    return product(*([at + distance * side for side in AROUND] for at in place))
+
+
+def _moves(one: Sequence[float], other: Sequence[float]) -> int:
+    return sum(a != b for a, b in zip(one, other, strict=True))

@@ -1,4 +1,4 @@
-"""How well a rate did: the criteria of `tuning.by`, and the order of their outcomes."""
+"""How well a point of a search did: the criteria of `tuning.by`, and the order of their outcomes."""
 
 import math
 from collections.abc import Mapping, Sequence
@@ -8,13 +8,14 @@ from statistics import fmean
 from distsgd.runner.runs.metrics import score_key
 from distsgd.runner.runs.run import Run, read_evaluations
 
+Point = tuple[float, ...]  # a value for each key that is tuned
 COST_KEYS = {"steps": "step", "time": "time_s"}  # the criteria that need a target, and their keys in an evaluation
 LEARNS_BELOW = 0.97  # of the loss of a uniform guess
 
 
 @dataclass(frozen=True)
 class Outcome:
-    """The result of one rate. A lower `cost` is better, and `loss` decides between equal costs."""
+    """The result of one point. A lower `cost` is better, and `loss` decides between equal costs."""
 
     cost: float  # infinite after divergence, or if the target was not reached
     loss: float
@@ -33,17 +34,17 @@ class Outcome:
 DIVERGED = Outcome(math.inf, math.inf, has_learnt=False, broke_off=True)
 
 
-def best_of(outcomes: Mapping[float, Outcome]) -> float:
-    """Return the best rate. The smaller one wins a tie."""
+def best_of[T: (float, Point)](outcomes: Mapping[T, Outcome]) -> T:
+    """Return the best rate or point. The smaller one wins a tie."""
     return ranked(outcomes)[0]
 
 
-def ranked(outcomes: Mapping[float, Outcome]) -> list[float]:
-    return sorted(outcomes, key=lambda rate: (outcomes[rate].cost, outcomes[rate].loss, rate))
+def ranked[T: (float, Point)](outcomes: Mapping[T, Outcome]) -> list[T]:
+    return sorted(outcomes, key=lambda each: (outcomes[each].cost, outcomes[each].loss, each))
 
 
 def mean_of(outcomes: Sequence[Outcome]) -> Outcome:
-    """Combine the seeds of one rate. One that diverges spoils the rate."""
+    """Combine the seeds of one point. One that diverges spoils the point."""
     return Outcome(
         fmean(each.cost for each in outcomes),
         fmean(each.loss for each in outcomes),

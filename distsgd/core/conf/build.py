@@ -150,6 +150,12 @@ def check_options(target: Any, options: Mapping[str, Any], key: str, positional:
             raise ConfigError(f"{key}.{name}", repr(value), f"must be {_describe(hints[name])}", remedy)
 
 
+def fits(target: Callable[..., Any], name: str, value: object) -> bool:
+    """Return whether a value fits the type hint of a callable's parameter. Any value does if there is no hint."""
+    _, hints = (_signature if isinstance(target, Hashable) else _signature.__wrapped__)(target)
+    return name not in hints or _fits(value, hints[name])
+
+
 def _fits(value: Any, hint: Any) -> bool:
     """Return whether a value fits a type hint. Types that YAML does not have are left for the target to check."""
     origin, options = typing.get_origin(hint), typing.get_args(hint)

@@ -47,7 +47,7 @@ def test_a_wider_or_finer_search_finds_the_same_trials(searches):
 @pytest.mark.parametrize(("line", "rates"), [("optimizer=adamw lr=tune", 0.001), ("reference_lr=tune", 0.1)])
 def test_a_search_begins_around_the_default(searches, line, rates):
     [search] = searches(line)
-    assert search.rates[0] < rates < search.rates[2]
+    assert search.points[0] < (rates,) < search.points[2]
 
 
 def test_the_settings_of_a_final_run_leave_out_its_rate():
