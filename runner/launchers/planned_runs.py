@@ -86,7 +86,7 @@ def headings(cells: Sequence[PlannedRun]) -> list[str]:
 
 def say(console: Console, line: str, style: str | None = None) -> None:
     """Print a line without markup or wrapping."""
-    console.print(line, style=style, highlight=False, markup=False, soft_wrap=True)
+    console.print(line, style=style, highlight=False, markup=False, emoji=False, soft_wrap=True)
 
 
 def finished_before(folder: Path, config: Config) -> str:

@@ -222,7 +222,9 @@ def variant(config: Settings) -> str:
     changed.pop("_target_", None)
     if config.compression:
         changed |= {"compression": chosen(config, "compression")} | _changed_in(config, "compression")
-    changed |= {key.removeprefix("algorithm."): TUNE for key in _chosen_by_search(config) if key.startswith(IN_VARIANT)}
+    for name in (key.removeprefix("algorithm.") for key in _chosen_by_search(config) if key.startswith(IN_VARIANT)):
+        changed.pop(name, None)  # it comes last, whether or not the search has chosen the default
+        changed[name] = TUNE
     return ", ".join(f"{key}={as_typed(value)}" for key, value in changed.items())
 
 
@@ -281,7 +283,10 @@ def settings_told(config: Settings) -> list[str]:
             changed |= _changed_in(config, group)
     hidden.add("tuning.key")
     for tuned in _chosen_by_search(config):
-        hidden = (hidden | {*RATES}) - {tuned} if tuned in RATES else hidden
+        if tuned in RATES:
+            hidden = (hidden | {*RATES}) - {tuned}
+        else:
+            changed.pop(tuned, None)  # as in `variant`
         changed |= {} if tuned.startswith(IN_VARIANT) else {tuned: TUNE}
     return [f"{key}={as_typed(value)}" for key, value in changed.items() if key not in hidden]
 

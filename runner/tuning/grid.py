@@ -70,7 +70,7 @@ class Grid:
         return new
 
     def _wider(self, tried: Mapping[Point, Place], outcomes: Mapping[Point, Outcome]) -> list[Place]:
-        """Return the places to try next, the most promising first. If no point was of any use, the best says nothing."""
+        """Return the places to try next, the nearest first. If no point was of any use, the best one says nothing."""
         best = tried[point := best_of(outcomes)]
         is_lost = not outcomes[point].is_useful
         by_place = {place: outcomes[point] for point, place in tried.items()}
@@ -84,17 +84,17 @@ class Grid:
 def _beyond_ends(tried: Mapping[Place, Outcome], best: Place, at: int, is_rate: bool, is_lost: bool) -> Iterator[Place]:
     """Lengthen the line of places along the scale `at` through the best one.
 
-    A run that breaks off was unstable, so its rate cannot have been too small. If 0 is best, a small value may be better.
+    A run that breaks off was unstable, so its rate cannot have been too small. If 0 is best, a tiny value may beat it.
     """
 
     def on_line(place: float) -> Place:
         return *best[:at], place, *best[at + 1 :]
 
-    line = [place[at] for place in tried if place == on_line(place[at]) and place[at] != ZERO]
-    if not line:
-        return
+    line = [place[at] for place in tried if place == on_line(place[at])]
     lowest, highest = min(line), max(line)
-    if is_lost or best[at] == ZERO or (is_rate and tried[on_line(lowest)].broke_off):
+    if best[at] == ZERO:
+        yield on_line(min((place for place in line if place != ZERO), default=0) - 1)
+    elif is_lost or (is_rate and tried[on_line(lowest)].broke_off):
         yield on_line(lowest - 1)
     if is_lost and not (is_rate and tried[on_line(highest)].broke_off):
         yield on_line(highest + 1)

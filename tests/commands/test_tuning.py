@@ -142,3 +142,64 @@ def test_other_failures_choose_no_rate(tmp_path, when, then, said):
     (tmp_path / "mine.py").write_text(METHOD.format(when=when, then=then))
     assert said in typed(tmp_path, f"{MINE} launcher=simulated tuning.most_rates=4", status=1).stdout
     assert not [*tmp_path.glob("results/tables/*")]
+
+
+PULLED = """
+from dataclasses import dataclass
+from distsgd import Stepwise
+
+@dataclass
+class Pulled(Stepwise):
+    pull: float = 0
+
+    async def step(self, worker, s):
+        g = await worker.gradient(s.x) + self.pull * s.x
+        s.x = await worker.all_reduce(worker.descend(s.x, g), worker.everyone)
+        s.k += 1
+"""
+
+
+def table_in(folder):
+    return [*csv.DictReader(typed(folder, "table --format csv", "experiments").lines)]
+
+
+def test_a_methods_number_and_the_rate_are_chosen_on_the_validation_split(tmp_path):
+    (tmp_path / "mine.py").write_text(PULLED)
+    line = f"-m algorithm=mine:Pulled {SMALL} launcher=simulated pull=tune lr=tune tuning.most_rates=4 seed=0,1"
+    assert "12 to 16 tuning runs" in typed(tmp_path, line).stdout
+    trials, finals = summaries(tmp_path)
+    assert 12 <= len(trials) <= 16
+    assert all("evaluation.validation=0.1" in each["settings"] for each in trials)
+    assert not any("event engine" in log.read_text() for log in tmp_path.glob("results/runs/*/*/log/*"))
+    best = max(trials, key=lambda each: (each["top1_mean_model"], -each["loss_mean_model"]))
+    [row] = table_in(tmp_path)
+    assert (row["method"], row["runs"], len(finals)) == ("mine.Pulled (pull=tune)", "2", 2)
+    assert (float(row["tuned_lr"]), f"pull={row['tuned_pull']}") == (best["lr"], best["variant"])
+    assert "round" not in typed(tmp_path, line).stdout
+
+
+@pytest.mark.slow
+def test_two_searches_with_other_winners_are_not_averaged(tmp_path):
+    line = "problem=consensus algorithm=choco topology=ring nodes=4 gpus_per_node=1 launcher=simulated steps=10"
+    for values in ("0.1:0.2", "0.3:0.4"):
+        typed(tmp_path, f"{line} algorithm.consensus=tune:{values}")
+    assert [(row["tuned_consensus"], row["runs"]) for row in table_in(tmp_path)] == [("0.2", "1"), ("0.4", "1")]
+
+
+@pytest.mark.slow
+def test_a_number_at_which_all_runs_diverge_has_one_row_that_says_so(tmp_path):
+    line = "problem=quadratic algorithm=fedprox launcher=simulated steps=500 lr=100 mu=tune tuning.most_rates=3"
+    assert "algorithm.mu=tune:START" in typed(tmp_path, line, status=1).stdout
+    [row] = csv.DictReader(typed(tmp_path, "table --format csv", "experiments", status=1).lines)
+    assert (row["method"], row["reason"]) == ("fedprox (mu=tune)", "not tuned: every value diverged")
+
+
+@pytest.mark.slow
+def test_real_processes_choose_the_number_of_the_simulator(tmp_path):
+    line = f"algorithm=local_sgd {SMALL} nodes=2 period=tune:1:5 tuning.by=loss problem.batched=false"
+    found = []
+    for launcher in ("local", "simulated"):
+        (folder := tmp_path / launcher).mkdir()
+        typed(folder, f"{line} launcher={launcher}")
+        found.append([sorted((each["variant"], each["train_loss"]) for each in part) for part in summaries(folder)])
+    assert found[0] == found[1]

@@ -136,3 +136,11 @@ def test_several_keys_keep_to_the_announced_limit_and_to_what_is_allowed(random,
     outcomes = climbed(grid, lambda *_: random.choice([DIVERGED, Outcome(random.random(), 1.0)]))
     assert {period for _, _, period in outcomes} == {1, 2, 4}
     assert all(mu * period < 0.5 for _, mu, period in outcomes)
+
+
+def test_a_default_of_0_hides_no_better_value_after_the_rate_has_moved():
+    def outcome_of(rate, mu):
+        return Outcome(abs(math.log2(rate / 0.8)) + abs(mu - 0.003), 1.0)
+
+    grid = Grid([rates(0.1, 2), scale_of("mu", 0.0, 2, lambda value: True)], 0, 12)
+    assert best_of(climbed(grid, outcome_of)) == (0.8, 0.003125)

@@ -7,7 +7,9 @@ from refusals import refused
 from distsgd.runner.commands.tuning import tune
 from distsgd.runner.request.request import Request
 from distsgd.runner.runs.stopping import Progress
-from distsgd.runner.settings.identity import identity, settings
+from distsgd.runner.settings.config import select
+from distsgd.runner.settings.identity import identity, settings, variant
+from distsgd.runner.stacks.engines import stacks_of
 from distsgd.runner.studies.of_sweep import study_of
 from distsgd.runner.tuning.search import searches_of
 
@@ -99,6 +101,14 @@ def test_settings_of_a_search_change_no_other_run():
         ("lr=tune tuning.by=train_loss evaluation.train_samples=0", "tuning.by"),
         ("lr=tune evaluation.validation=0.2", "evaluation.validation"),
         ("lr=0.1 reference_lr=tune", "optimizer.reference_lr"),
+        ("algorithm=sasgd algorithm.global_rate=tune", "algorithm.global_rate"),
+        ("algorithm=fedavg algorithm.weighted=tune", "algorithm.weighted"),
+        ("algorithm=fedavg algorithm.period=tune:0.5", "algorithm.period"),
+        ("algorithm=choco algorithm.consensus=tune:0.5:2", "algorithm.consensus"),
+        ("algorithm=choco algorithm.consensus=tune:nan", "algorithm.consensus"),
+        ("algorithm=fedprox algorithm.mu=tune evaluation.validation=0.2", "evaluation.validation"),
+        ("lr=tune:0.1", "optimizer.lr"),
+        ("tuning.key=nodes", "tuning.key"),
         ("lr=tune problem=consensus algorithm=sgp", "optimizer.lr"),
     ],
 )
@@ -115,3 +125,39 @@ def test_a_seed_that_is_reported_cannot_tune(searches):
 def test_other_commands_do_not_take_a_default_for_a_tuned_rate():
     with refused("optimizer.lr", "tune", mentions="run-experiment"):
         configure("optimizer.lr=tune")
+
+
+@pytest.mark.parametrize(
+    ("line", "values"),
+    [
+        ("algorithm=eager_diloco algorithm.outer_lr=tune", [0.2, 0.4, 0.8]),
+        ("algorithm=diloco algorithm.outer_momentum=tune", [0.818, 0.9, 0.9474]),
+        ("algorithm=post_local_sgd algorithm.then.period=tune", [4, 8, 16]),
+        ("algorithm=sgp algorithm.overlap=tune", [0, 1]),
+        ("algorithm=hier_avg algorithm.K1=tune:8 algorithm.S=2", [4, 8]),
+        ("algorithm=choco algorithm.consensus=tune:1", [0.5, 1.0]),
+        ("algorithm=choco compression.kept=tune", [0.05, 0.1, 0.2]),
+        ("algorithm=fedprox algorithm.mu=tune:1:0:1e-5:0.1", [0.0, 1e-5, 0.1, 1.0]),
+        ("optimizer.weight_decay=tune", [5e-5, 1e-4, 2e-4]),
+    ],
+)
+def test_a_number_begins_around_its_default_with_what_the_method_allows(searches, line, values):
+    [search] = searches(line)
+    trials = [configure(*each.words) for each in search.trials()]
+    assert [repr(select(trial, *search.keys)) for trial in trials] == [*map(repr, values)]
+    assert {(trial.seed, trial.evaluation.validation) for trial in trials} == {(1000, 0.1)}
+
+
+def test_the_rates_of_one_value_share_a_stack(searches):
+    [search] = searches("algorithm=fedprox algorithm.mu=tune lr=tune")
+    trials = [configure(*each.words) for each in search.trials()]
+    stacks = [[trials[index].algorithm["mu"] for index in stack] for stack in stacks_of(trials, at_once=1)]
+    assert stacks == [[0.005] * 3, [0.01] * 3, [0.02] * 3]
+
+
+def test_a_final_run_has_one_name_whether_or_not_the_default_has_won():
+    words = "algorithm=diloco", "algorithm.outer_eps=0.2", "tuning.key=algorithm.outer_lr+optimizer.eps"
+    one = configure(*words, "optimizer.weight_decay=0.5")
+    other = configure(*words, "optimizer.weight_decay=0.5", "algorithm.outer_lr=0.1", "optimizer.eps=0.1")
+    assert (variant(one), settings(one)) == (variant(other), settings(other))
+    assert identity(one) != identity(other)
