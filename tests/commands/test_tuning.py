@@ -180,7 +180,7 @@ def test_a_methods_number_and_the_rate_are_chosen_on_the_validation_split(tmp_pa
 
 @pytest.mark.slow
 def test_two_searches_with_other_winners_are_not_averaged(tmp_path):
-    line = "problem=consensus algorithm=choco topology=ring nodes=4 gpus_per_node=1 launcher=simulated steps=10"
+    line = "problem=quadratic algorithm=choco topology=ring nodes=4 gpus_per_node=1 launcher=simulated steps=10"
     for values in ("0.1:0.2", "0.3:0.4"):
         typed(tmp_path, f"{line} algorithm.consensus=tune:{values}")
     assert [(row["tuned_consensus"], row["runs"]) for row in table_in(tmp_path)] == [("0.2", "1"), ("0.4", "1")]
@@ -188,7 +188,7 @@ def test_two_searches_with_other_winners_are_not_averaged(tmp_path):
 
 @pytest.mark.slow
 def test_a_number_at_which_all_runs_diverge_has_one_row_that_says_so(tmp_path):
-    line = "problem=quadratic algorithm=fedprox launcher=simulated steps=500 lr=100 mu=tune tuning.most_rates=3"
+    line = "problem=quadratic algorithm=fedprox launcher=simulated steps=500 lr=100 algorithm.mu=tune"
     assert "algorithm.mu=tune:START" in typed(tmp_path, line, status=1).stdout
     [row] = csv.DictReader(typed(tmp_path, "table --format csv", "experiments", status=1).lines)
     assert (row["method"], row["reason"]) == ("fedprox (mu=tune)", "not tuned: every value diverged")

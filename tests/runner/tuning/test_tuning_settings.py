@@ -148,9 +148,9 @@ def test_a_number_begins_around_its_default_with_what_the_method_allows(searches
     assert {(trial.seed, trial.evaluation.validation) for trial in trials} == {(1000, 0.1)}
 
 
-def test_the_rates_of_one_value_share_a_stack(searches):
+def test_the_rates_of_one_value_share_a_stack(searches, tmp_path):
     [search] = searches("algorithm=fedprox algorithm.mu=tune lr=tune")
-    trials = [configure(*each.words) for each in search.trials()]
+    trials = [configure(*each.words, results_dir=tmp_path) for each in search.trials()]
     stacks = [[trials[index].algorithm["mu"] for index in stack] for stack in stacks_of(trials, at_once=1)]
     assert stacks == [[0.005] * 3, [0.01] * 3, [0.02] * 3]
 
