@@ -80,7 +80,7 @@ def resolve(composed: Composed) -> Config:
     run_length.convert_to_epochs(config, steps_per_epoch)
     resolve_graph(config, make_algorithm(config), steps_per_epoch)
     if dataset is not None:
-        _check_optimizer(config, steps_per_epoch)
+        check_optimizer(config, steps_per_epoch)
         _check_stopping(config)
         tuning.check_resolved(config)
     if dataset is not None and not config.is_analytic:
@@ -243,7 +243,8 @@ def _text_of_earlier_run(config: Config) -> "Dataset | None":
     return dataset
 
 
-def _check_optimizer(config: Config, steps_per_epoch: int) -> None:
+def check_optimizer(config: Config, steps_per_epoch: int) -> None:
+    """Build the optimizer and its schedule, and take one step."""
     import torch
 
     from distsgd.runner.problems.optimizer import LocalOptimizer

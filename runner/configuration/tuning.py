@@ -3,13 +3,11 @@
 A method's number may also be `tune:0.1`, which begins there, or `tune:0.01:0.1:1`, which tries only these values.
 """
 
-import copy
 import math
-from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Any
 
-from distsgd.core.conf.build import as_config_error, dotted, fits, locate, parameters_of
+from distsgd.core.conf.build import dotted, fits, locate, parameters_of
 from distsgd.runner.data.files import notes
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.settings.config import RATES, TUNE, check_target, has, select
@@ -61,29 +59,6 @@ def make_provisional(config: Settings) -> None:
         if others:
             config.setdefault("to_try", {})[key] = [first, *others]
     config["tuning"]["key"] = "+".join(keys)
-
-
-def refusal_of(config: Config, values: Mapping[str, float]) -> ConfigError | None:
-    """Return why a resolved run's method, compression or optimizer refuses these values, or None if none does."""
-    import torch
-
-    from distsgd.runner.configuration.factories import make_span
-    from distsgd.runner.configuration.method import resolve_method
-    from distsgd.runner.configuration.resolve import steps_of
-    from distsgd.runner.problems.optimizer import LocalOptimizer
-
-    if not (values := {key: value for key, value in values.items() if key not in RATES}):
-        return None
-    changed = copy.deepcopy(config)
-    for key, value in values.items():
-        _set(changed, key, value)
-    per_epoch = round(steps_of(config) / config.epochs)
-    try:
-        resolve_method(changed)
-        LocalOptimizer(changed.optimizer, changed.schedule, torch.zeros(1), make_span(changed, per_epoch))
-    except (ConfigError, AssertionError) as error:
-        return as_config_error(error, next(iter(values)))
-    return None
 
 
 def _marked(config: Settings) -> list[str]:

@@ -116,7 +116,9 @@ def checked(config: Composed, typed: Sequence[str] = ()) -> Composed:
             raise ConfigError(key, value, f"must be one of {', '.join(map(as_typed, allowed))}")
     for key in RATES:
         if (value := select(config, key)) not in (None, TUNE):
-            _check_positive(key, value, "must be a positive number, or tune (which begins at tuning.start)")
+            remedy = f"write {key}=tune, and its first rate as tuning.start"
+            require(not str(value).startswith(f"{TUNE}:"), key, value, "a rate takes no numbers after tune", remedy)
+            _check_positive(key, value, "must be a positive number, or tune")
     for key in SHARES:
         if (value := select(config, key)) is not None:
             require(type(value) in (int, float) and 0 <= value < 1, key, value, "must be a share below 1, such as 0.1")

@@ -6,7 +6,6 @@ from functools import cache
 from pathlib import Path
 
 from distsgd.runner.configuration.resolve import classes_of
-from distsgd.runner.configuration.tuning import refusal_of
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.request.request import Request
@@ -17,6 +16,7 @@ from distsgd.runner.settings.config import RATES, select
 from distsgd.runner.settings.identity import UNKNOWN
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.tuning import scales
+from distsgd.runner.tuning.allowed import refusal_of
 from distsgd.runner.tuning.grid import Grid
 from distsgd.runner.tuning.outcomes import COST_KEYS, DIVERGED, Criterion, Outcome, Point, best_of, mean_of, ranked
 
