@@ -92,6 +92,14 @@ def test_a_late_mean_a_compression_and_a_method_in_place_run_as_they_are_typed(t
 
 
 @pytest.mark.multiproc
+def test_the_example_loss_fits_real_targets(tmp_path: Path) -> None:
+    [code] = [block for block in blocks("python", EXTENDING) if "def ridge" in block]
+    (tmp_path / "regression.py").write_text(code)
+    [typed] = re.findall(r"`(run-experiment .*regression:ridge.*?)`", EXTENDING)
+    assert summary(typed, tmp_path, epochs=10)["loss_mean_model"] < 0.1  # the targets' variance is 0.45
+
+
+@pytest.mark.multiproc
 @pytest.mark.slow
 def test_the_first_own_loop_prints_what_the_page_shows(tmp_path: Path) -> None:
     page = (ROOT / "docs/own-loop.md").read_text()
