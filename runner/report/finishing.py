@@ -84,7 +84,7 @@ def _rescale(panels: Sequence[Axes], name: str, scale: str) -> None:
         require(has_positive or scale == "linear", option, scale, "no value on this axis is positive", "leave it out")
         formatter = axis.get_major_formatter()
         getattr(panel, f"set_{name}scale")(scale, **({"nonpositive": "mask"} if scale == "log" else {}))
-        panel.autoscale(axis=name)
+        panel.autoscale(axis="x" if name == "x" else "y")
         low, high = sorted(axis.get_view_interval())
         if scale == "log" and high < _PLAIN_TICKS_WITHIN * low:
             axis.set_major_locator(LogLocator(subs=(1, 2, 5)) if high > 5 * low else MaxNLocator(5))

@@ -402,7 +402,7 @@ def tuned_in(frame: Frame) -> list[str]:
 def chosen_for(runs: Iterable[Row], key: str) -> float | str | None:
     """Return the tuned value of some runs, or their range if they have several. A given value is marked as fixed."""
     runs = list(runs)
-    values = sorted({run.get(tuned_column(key)) for run in runs} - {None})
+    values = sorted({value for run in runs if (value := run.get(tuned_column(key))) is not None})
     if not values:
         given = {(run["run"].values if key == "lr" else run["run"].settings).get(key) for run in runs} - {None}
         return f"{value:g} (fixed)" if len(given) == 1 and is_number(value := given.pop()) else None

@@ -114,7 +114,7 @@ def _values_note(sheet: Sheet, key: str) -> list[str]:
     parts = []
     for line, runs in lines.items():
         values = {run["run"].values.get("lr") or None if key == "lr" else run.get(tuned_column(key)) for run in runs}
-        if rates := sorted(values - {None}):
+        if rates := sorted(value for value in values if value is not None):
             shown = [i for i in varied if i == 0 or sheet.keys[i] not in runs[0]["inapplicable"]]
             name = " / ".join(filter(None, (sheet.theme.words(sheet.keys[i], line[i]) for i in shown)))
             parts.append(f"{rates[0]:g}{f' to {rates[-1]:g}' if len(rates) > 1 else ''} for {name}")

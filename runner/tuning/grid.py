@@ -26,8 +26,8 @@ class Grid:
 
     @property
     def most_points(self) -> int:
-        free = sum(not scale.is_listed for scale in self.scales)
-        return self._before_refining + self.refine * (len(AROUND) ** free - 1)
+        neighbours = math.prod(len(AROUND) for scale in self.scales if not scale.is_listed) - 1
+        return self._before_refining + self.refine * neighbours
 
     @property
     def _before_refining(self) -> int:
