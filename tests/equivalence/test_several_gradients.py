@@ -1,6 +1,8 @@
 """A method may take several gradients in one update, on the same mini-batch or on new ones."""
 
 import math
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 import torch
@@ -60,6 +62,25 @@ def test_a_repeated_batch_takes_time_but_no_step(tmp_path):
     )
     assert thrice["compute_s"] == pytest.approx(3 * once["compute_s"])
     assert (thrice["iterations"], thrice["bytes_sent"]) == (once["iterations"], once["bytes_sent"])
+
+
+@pytest.mark.multiproc
+@pytest.mark.parametrize("budget", ["equal", "shared"])
+def test_the_processes_of_an_asynchronous_worker_repeat_a_batch_together(budget):
+    words = "algorithm=several_gradients:Alone", f"+algorithm.budget={budget}", "nodes=1", "gpus_per_node=2"
+    config = configure(*SMALL, *words, "algorithm.worker=node", "steps=5")
+    with TemporaryDirectory() as folder:
+        run_processes(train_in, 2, config, folder)
+        assert recorded(Path(folder))[1]["repeats"] == 5
+
+
+def test_an_absent_worker_takes_no_step_for_a_repeated_batch():
+    plan = "failures.collective=continue", "failures.plan=[{worker: 1, dies_at_s: 9, returns_at_s: 21}]"
+    words = *TWO.split(), SHARP, "algorithm.shared=true", "cluster.compute.seconds=1", *plan
+    iterates = simulated_run(*words)
+    assert iterates.shape[1] == 19
+    assert not torch.equal(*iterates[:, 7])
+    assert torch.equal(*iterates[:, -1])
 
 
 def test_the_first_batch_cannot_be_repeated_before_it_is_taken():

@@ -57,6 +57,19 @@ def test_no_batch_is_read_twice_or_after_the_last(images, requested, draws):
         assert torch.equal(batches(9)[1], images.train_labels[sampler.indices(0, 9)])  # a method may take more
 
 
+def test_a_repeated_batch_is_read_again_only_the_first_time(images, requested):
+    with closing(images.batches(Limited(GlobalBatches(images.train_labels, 0, 1, 4), 4), 0, 0)) as batches:
+        batches(0)
+        batches(0)
+        requested.clear()
+        for draw in range(1, 4):
+            first = batches(draw)[0]
+            expected = first.clone()
+            first.zero_()
+            assert torch.equal(batches(draw)[0], expected)
+        assert len(requested) == len({*requested}) <= 3 * 4
+
+
 def test_a_batch_is_pinned_on_the_gpu_of_its_rank(images, monkeypatch):
     current, pinned_on, empty = threading.local(), [], torch.empty
 
