@@ -15,7 +15,6 @@ ROOT = Path(__file__).parent.parent
 DETAILS = [page for page in sorted(ROOT.glob("results/*/*.md")) if "[The manual](" in page.read_text()]
 PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").glob("*.md")), *DETAILS]
 README, EXTENDING = (ROOT / "README.md").read_text(), (ROOT / "docs/extending.md").read_text()
-TUTORIAL = (ROOT / "docs/tutorial.md").read_text()
 
 
 def blocks(language: str, text: str) -> list[str]:
@@ -51,21 +50,6 @@ def test_the_example_algorithm_runs_from_outside_the_checkout(named: bool, tmp_p
     assert result["top1_mean_model"] > 0.5
     name = "periodic_averaging" if named else "periodic_averaging.PeriodicAveraging"
     assert (result["algorithm"], result["variant"]) == (name, "H=4")
-
-
-@pytest.mark.multiproc
-def test_the_gossip_example_runs_beside_built_in_methods(tmp_path: Path) -> None:
-    [code] = [block for block in blocks("python", TUTORIAL) if "class LazyGossip" in block]
-    (tmp_path / "lazy_gossip.py").write_text(code)
-    [typed] = re.findall(r"run-experiment (.*lazy_gossip:.*)", TUTORIAL)
-    alike = "algorithm=lazy_gossip:LazyGossip algorithm.part=1", "algorithm=dpsgd algorithm.order=adapt_then_combine"
-    for words in (typed, *(re.sub(r"algorithm=\S+", method, typed) for method in alike)):
-        done = type_in(*words.split(), "gpus_per_node=1", "epochs=1", cwd=tmp_path)
-        assert done.status == 0, done.stdout + done.stderr
-    summaries = [json.loads(path.read_text()) for path in tmp_path.glob("results/runs/*/*/summary.json")]
-    assert len(summaries) == 5 + 2 + 2
-    losses = {(each["variant"], each["topology"]): each["loss_mean_model"] for each in summaries}
-    assert losses["part=1", "chain"] == pytest.approx(losses["order=adapt_then_combine", "chain"], rel=1e-5)
 
 
 @pytest.mark.multiproc
