@@ -47,6 +47,9 @@ def test_run_experiment_knows_every_key_and_option(line, tmp_path, monkeypatch):
         for name in re.findall(r"cluster=(\w+)", line):
             shutil.copy(ROOT / "conf/cluster/laptop.yaml", tmp_path / f"cluster/{name}.yaml")
         line = line.replace(own[0], f"--config-dir {tmp_path}")
+    if "overshoot:" in line:  # to tune a setting of the reader's method, the command imports it
+        (tmp_path / "overshoot.py").write_text(blocks("python", (ROOT / "docs/tutorial.md").read_text())[0])
+        monkeypatch.syspath_prepend(tmp_path)
     words = shlex.split(line)
     assert catalogue.asked(Request.of(words)) or any(
         composed_parts(words)
