@@ -220,7 +220,8 @@ class StackedWorker:
             for x, seen in self._read_later.pop(handle.number, ()):
                 refuse_changed(x, seen)
             handle.number = None
-        match handle.kind, *matrices(handle.terms, self.rows):
+        call: tuple[Any, ...] = handle.kind, *matrices(handle.terms, self.rows)
+        match call:
             case "gradient" | "again" as kind, x, size:
                 value = vectors(self._gradient(x, size, kind == "again"))
             case "mix", x, number:
