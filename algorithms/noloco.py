@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import ClassVar
+from typing import ClassVar, cast
 
 from distsgd.algorithms.blocks import Blocks, BlockState
 from distsgd.algorithms.topology import Mixing
@@ -59,7 +59,7 @@ class NoLoCo(Blocks):
         m += delta
         m *= self.outer_lr
         s.m = m if s.m is None else m.add_(s.m, alpha=self.outer_momentum)
-        return s.x + s.m
+        return cast("Vector", s.x + s.m)
 
 
 def pairs_at(worker: Worker, k: int) -> Mixing:

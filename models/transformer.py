@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Sequence
+from typing import cast
 
 from torch import Tensor, nn
 
@@ -47,7 +48,7 @@ class Block(nn.Module):
         """(B, T, width) in and out."""
         x = x + self.attention(self.norm1(x))
         x = x + self.perceptron(self.norm2(x))
-        return x  # noqa: RET504  nn.Module returns Any
+        return cast("Tensor", x)
 
 
 class GPT(nn.Module):

@@ -75,7 +75,7 @@ def theirs(python: str, peer: str, line: str, steps: int) -> Result:
     ranks, samples = range(task.config.ranks), torch.arange(len(task.dataset.train_labels))
     order = torch.stack([task.sampler.indices_of(ranks, draw).view(len(ranks), -1) for draw in range(PERIOD + steps)])
     data = *task.dataset.train_batch(samples, seed=0, epoch=0), *task.dataset.test_batch(slice(None))
-    named = dict(zip(("x", "y", "test_x", "test_y", "order"), (*data, order), strict=True))
+    named: dict[str, Any] = dict(zip(("x", "y", "test_x", "test_y", "order"), (*data, order), strict=True))
     with tempfile.NamedTemporaryFile(suffix=".npz") as file:
         np.savez(file.name, *(each.detach() for each in task.replicas.problem.parameters), **named)
         method = "ring" if RING in line else "local"

@@ -86,6 +86,7 @@ LOAD_TORCH = {
     "problems.losses",
     "problems.network",
     "problems.optimizer",
+    "problems.own_loss",
     "problems.pieces",
     "runs.shared_tensors",
     "problems.preprocessing",

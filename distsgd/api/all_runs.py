@@ -68,7 +68,7 @@ def runs(
     chosen.sort(key=lambda row: [natural_order(row.get(key)) for key in ORDER])
     present = [{key: value for key, value in row.items() if value is not None} for row in chosen]
     named = {*names, *added, *map(_in_full, added)}
-    varied = [key for key in differing([settings[row["folder"]] for row in chosen]) if key not in named]
+    varied = [key for key in differing([settings[str(row["folder"])] for row in chosen]) if key not in named]
     return pd.DataFrame(present, columns=[*names, *varied, *added])
 
 

@@ -138,7 +138,7 @@ def keep_shared(tensors: Iterable[Tensor]) -> Iterator[None]:
 
     Torch corrupts the heap if two threads free or unshare the last two copies at once. Even some reads unshare.
     """
-    held = [x._lazy_clone() for x in tensors if HAS_LAZY_COPIES and torch._C._is_cow_tensor(x)]  # type: ignore[attr-defined]
+    held = [x._lazy_clone() for x in tensors if HAS_LAZY_COPIES and torch._C._is_cow_tensor(x)]
     yield
     del held
 
@@ -146,7 +146,7 @@ def keep_shared(tensors: Iterable[Tensor]) -> Iterator[None]:
 def is_untouched(copy: Tensor) -> bool:
     """Return whether a lazy copy is unchanged and still shares the memory of its original."""
     is_unchanged = HAS_LAZY_COPIES and copy.is_cpu and copy._version == 0
-    return is_unchanged and torch._C._is_cow_tensor(copy)  # type: ignore[attr-defined]
+    return is_unchanged and torch._C._is_cow_tensor(copy)
 
 
 def version(x: object) -> int:

@@ -6,7 +6,7 @@ import threading
 import traceback
 from argparse import Namespace
 from collections import OrderedDict, defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, MutableMapping, Sequence
 from contextlib import suppress
 from functools import cache
 from types import FrameType, SimpleNamespace
@@ -58,7 +58,7 @@ def set_counter(counted: int, steps: int, names: Sequence[str] = COUNTERS) -> st
     return None
 
 
-def _each_scope(visit: Callable[[str, dict[str, Any]], object]) -> None:
+def _each_scope(visit: Callable[[str, MutableMapping[str, Any]], object]) -> None:
     """Visit the variables of each running function, the innermost first, and then the globals of their modules."""
     frames = [*script_frames()]
     for frame in (each for each in frames if each.f_code.co_flags & inspect.CO_OPTIMIZED):
@@ -114,7 +114,7 @@ def set_values(values: Mapping[str, Any]) -> None:
     """Set what `all_values` reads. A path without a function's name means the innermost such variable."""
     left = dict(values)
 
-    def write(label: str, own: dict[str, Any]) -> None:
+    def write(label: str, own: MutableMapping[str, Any]) -> None:
         for path in [*left]:
             wanted, _, rest = path.partition(":") if ":" in path else ("", "", path)
             *holders, name = rest.split(".")
@@ -133,7 +133,7 @@ def uses(name: str) -> bool:
     return any(name in frame.f_code.co_names for frame in script_frames())
 
 
-def _scopes(own: dict[str, Any]) -> Iterator[dict[str, Any]]:
+def _scopes(own: MutableMapping[str, Any]) -> Iterator[MutableMapping[str, Any]]:
     yield own
     for name in HOLDERS:
         with suppress(TypeError, KeyError):

@@ -2,6 +2,7 @@
 
 import zlib
 from collections.abc import Sequence
+from typing import cast
 
 import torch
 from torch import Tensor
@@ -47,5 +48,5 @@ def of_first(stepper: Stepper, numbers: Tensor) -> Tensor:
             total: Tensor
             _, total, present = transport.sum_now(own)
             if transport.local.all(first in present):
-                return total
+                return cast("Tensor", total)
     return numbers

@@ -13,7 +13,7 @@ TOLERANCE = 0.01
 """A loss up to 1 % higher counts as equal. The paper calls it mild that H = 1,000 has 2.9 % more perplexity than
 H = 50. At its perplexity of 15, that is 1.1 % more loss. Relative losses can be compared across tokenizers."""
 SYNCHRONOUS: Conditions = {"algorithm": "allreduce", "nodes": 8, "sampling": "global_batches", "steps": 640}
-DILOCO = SYNCHRONOUS | {
+DILOCO: dict[str, Any] = SYNCHRONOUS | {
     "algorithm": "allreduce_then_diloco",
     "algorithm__then__period": 20,
     "algorithm__then__dropped": 0.0,

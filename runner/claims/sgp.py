@@ -50,7 +50,8 @@ SLOW_LINKS: Conditions = {"cluster__inter__latency_s": 0.005}
 def timing(evidence: Evidence, algorithm: str, nodes: int, metric: str = "iteration_time_s", **changes: Any) -> Values:
     """Return a time of the timing-only runs that differ from PLAIN by `changes`."""
     overlap = {"algorithm__overlap": 0} if algorithm == "sgp" else {}
-    return evidence.measured(metric, **PLAIN | {"algorithm": algorithm, "nodes": nodes} | overlap | changes)
+    settings: dict[str, Any] = PLAIN | {"algorithm": algorithm, "nodes": nodes} | overlap | changes
+    return evidence.measured(metric, **settings)
 
 
 WITH_LATENCY: Named = {f"{LATENCY}, {name}": cluster | SLOW_LINKS for name, cluster in (NO_OVERLAP | OVERLAP).items()}

@@ -116,7 +116,7 @@ def _labels(given: Any, part: str) -> np.ndarray:
         given = given.detach().cpu().double() if given.is_floating_point() else given.cpu()
     labels = np.asarray(given, dtype=object if isinstance(given, list) else None)
     if labels.dtype == object:
-        is_missing = given.isna().to_numpy() if _is_pandas(given) else (labels != labels) | np.equal(labels, None)  # type: ignore[call-overload]
+        is_missing = given.isna().to_numpy() if _is_pandas(given) else (labels != labels) | np.equal(labels, None)
         labels = np.where(is_missing, np.nan, 0) if is_missing.any() else np.array(labels.tolist())
     if labels.dtype.kind == "f" and np.isnan(labels).any():
         place = np.argwhere(np.isnan(labels))[0, 0]

@@ -59,7 +59,7 @@ def _moments(samples: Tensor) -> tuple[np.ndarray, np.ndarray]:
     origin = next(_blocks(samples[:1, :, :1, :1]))  # so that a constant channel has a deviation of exactly 0
     mean = origin + sum((block - origin).sum(axes, keepdims=True) for block in _blocks(samples)) / count
     squares = sum(np.square(block - mean).sum(axes) for block in _blocks(samples))
-    return mean.ravel(), np.sqrt(squares / count)
+    return mean.ravel(), np.asarray(np.sqrt(squares / count))
 
 
 def _inferred(samples: Tensor, mean: list[float], std: list[float], is_table: bool) -> Scale:

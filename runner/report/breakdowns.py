@@ -36,9 +36,10 @@ def draw_time_split(sheet: Sheet, quantity: Quantity) -> "Figure":
         for share, (colour, hatch) in zip(shares, _SPLIT_LOOKS, strict=False):
             heights = [bar[f"{quantity.key}_mean"] * (bar[f"{share}_mean"] or 0.0) for bar in bars[line]]
             look: dict[str, Any] = {"facecolor": colour, "hatch": hatch, "edgecolor": "white", "linewidth": 0.5}
-            axis.bar(nodes, heights, bottom=bottoms, width=0.7, label=SPLIT[share], **look)
+            axis.bar(range(len(nodes)), heights, bottom=bottoms, width=0.7, label=SPLIT[share], **look)
             bottoms = [bottom + height for bottom, height in zip(bottoms, heights, strict=True)]
         axis.set_title(for_a_figure(labels.text(line), 38), fontsize=9)
+        axis.set_xticks(range(len(nodes)), nodes)  # a figure with an axis of categories cannot be copied
         axis.set(xlabel="nodes", axisbelow=True)
         axis.grid(visible=False, axis="x")
     for lines in comparable:

@@ -147,7 +147,7 @@ def is_in_steps(run: Row) -> bool:
 def with_scaling(frame: Frame, settings: Sequence[str]) -> Frame:
     """Add throughput, speed-up and scaling efficiency. The reference has the same `settings` and the fewest workers."""
     rows = [row | dict.fromkeys(("samples_per_s", "speedup", "scaling_efficiency")) for row in records(frame)]
-    timed = [row for row in rows if row.get("iteration_time_s") and row.get("global_batch_size") and row.get("workers")]
+    timed = [row for row in rows if all(map(row.get, ("iteration_time_s", "global_batch_size", "workers")))]
     for row in timed:
         row["samples_per_s"] = row["global_batch_size"] / row["iteration_time_s"]
     skipped = _SIZE_AND_SEED | {"epochs"} if all(map(is_in_steps, timed)) else _SIZE_AND_SEED

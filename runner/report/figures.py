@@ -133,7 +133,8 @@ def rendered(figure: "Figure", form: str, caption: str = "", **settings: Any) ->
     undated = {"svg": {"Date": None}, "pdf": {"CreationDate": None}}.get(form, {})  # same figure, same bytes
     description = {"Subject" if form == "pdf" else "Description": caption} if caption else {}
     out = io.BytesIO()
-    with mpl.rc_context(STYLE | settings):
+    style: Any = STYLE | settings
+    with mpl.rc_context(style):
         figure.savefig(out, format=form, metadata=undated | description)
     return out.getvalue()
 

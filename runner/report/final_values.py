@@ -69,7 +69,8 @@ def draw_final_values(sheet: Sheet, quantity: Quantity, x: str, marks: Sequence[
         for number, line in enumerate(lines):
             beside = (0, 1) if x in keys else (number, len(lines))
             places = [setting.place(point[x], *beside) for point in points[line]]
-            look = labels.look(line) | ({} if setting.is_numeric else {"linestyle": "none", "markersize": 5})
+            dots: dict[str, Any] = {} if setting.is_numeric else {"linestyle": "none", "markersize": 5}
+            look = labels.look(line) | dots
             _draw_means(axis, places, points[line], quantity, labels.text(line), look)
             for place, point in zip(places, points[line], strict=True):
                 if count := point[f"{value}_lost"]:

@@ -50,7 +50,8 @@ def load(showcase: Path, claim: str) -> Map | None:
     """Read a claim's map, if the showcase has one."""
     if not (content := read_json(file_of(showcase, claim))):
         return None
-    return Map(**content | {"panels": [Panel(**panel) for panel in content["panels"]]})
+    content["panels"] = [Panel(**panel) for panel in content["panels"]]
+    return Map(**content)
 
 
 def draw(region: Map) -> "Figure":

@@ -77,7 +77,7 @@ def draw_marks(
     for label in dict.fromkeys(mark.label for mark in marks):
         own = [mark for mark in marks if mark.label == label]
         if line := own[0].line_among(lines):
-            look = labels.look(line) | {"markerfacecolor": "none", "linewidth": 0.8, "zorder": 3}
+            look: dict[str, Any] = labels.look(line) | {"markerfacecolor": "none", "linewidth": 0.8, "zorder": 3}
             sign = signs[own[0].source]
             look["marker"] = _with_sign(look["marker"], sign)
             look["markersize"] = 12 if sign else 8  # so equal values of two sources do not cover each other

@@ -178,5 +178,6 @@ def _draw(axis: "Axes", points: Sequence[Point], look: dict[str, Any]) -> None:
     axis.plot([point.workers for point in points], steps, label=label, **look)
     for point in (point for point in points if point.theirs):
         middle, least, most = point.published
-        axis.plot(point.workers, middle, **look | {"linestyle": "none", "markerfacecolor": "none", "markersize": 8})
+        hollow: dict[str, Any] = {"linestyle": "none", "markerfacecolor": "none", "markersize": 8}
+        axis.plot(point.workers, middle, **look | hollow)
         axis.vlines(point.workers, least, most, color=look["color"], linewidth=0.8)

@@ -59,8 +59,10 @@ _EXPLANATIONS = {
 def run_list(runs: Sequence[Run]) -> Table:
     """Return one row per run, finished or not, with the reason why it stopped."""
     order = ("group", "method", "workers", "seed", "identity")
-    rows = [run.values | {"updated": _local_time(run), "reason": reason_of(run), "run": run} for run in runs]
-    rows = [row for row in rows if row["run"].readable]
+    readable = [run for run in runs if run.readable]
+    rows: list[dict[str, Any]] = [
+        run.values | {"updated": _local_time(run), "reason": reason_of(run), "run": run} for run in readable
+    ]
     rows = with_provenance(sorted(rows, key=lambda row: [natural_order(row.get(key)) for key in order]))
     exported = [{key: row.get(key) for key in LISTED} for row in rows]
     shortened = iter(share_settings(row for row in rows if row.get("settings") is not None))

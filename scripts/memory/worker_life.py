@@ -111,7 +111,7 @@ def _started(team: Path, make: Make, settings: dict[str, Any], is_filled: bool) 
     inner = make(model := network())
     if is_filled:
         _step(model, inner, seed=0)  # the same on all workers, as after a checkpoint
-    elastic = {"elastic": team} if settings.get("elastic") else {}
+    elastic: dict[str, Any] = {"elastic": team} if settings.get("elastic") else {}
     return model, DistributedOptimizer(inner, model, **settings | elastic, timeout_s=60)
 
 

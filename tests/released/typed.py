@@ -41,7 +41,7 @@ REPORTS = {
 
 def options(group: str, *without: str) -> list[str]:
     """The choice of each option of a group."""
-    from runner.settings.config import conf_dir
+    from runner.config import conf_dir
 
     return [f"{group}={path.stem}" for path in sorted((conf_dir() / group).glob("*.yaml")) if path.stem not in without]
 

@@ -3,7 +3,7 @@
 import json
 import zlib
 from collections.abc import Iterable, Sequence
-from typing import Any
+from typing import Any, cast
 
 import torch
 from torch import Tensor
@@ -71,7 +71,7 @@ class PresentPeers:
             self.local.average(x)
         total: Tensor
         _, total, present = self.transport.sum_now(x, kind, ranks=self.ranks)
-        return total.to(x.device) / len(present)
+        return cast("Tensor", total.to(x.device) / len(present))
 
     def start_mean(self, x: Tensor) -> Handle[Tensor]:
         """Start the mean over this process's counterparts. x must never change."""
@@ -94,4 +94,4 @@ class PresentPeers:
             first = self.processes()[0] // self.local.stride
             _, total, present = self.transport.sum_now(own * (self.transport.worker.rank == first), ranks=self.ranks)
             if self.local.all(first in present):
-                return total.to(x.device).view(x.dtype)
+                return cast("Tensor", total.to(x.device).view(x.dtype))

@@ -32,7 +32,8 @@ def taken_apart(value: Any) -> tuple[Any, ...]:
         return "constant", str(value).removeprefix("torch.")
     if inspect.isclass(value) or inspect.isroutine(value):
         return "global", _name_of(value)
-    make, arguments, state, items, pairs = (*value.__reduce_ex__(2), None, None, None)[:5]
+    reduced: tuple[Any, ...] = *value.__reduce_ex__(2), None, None, None
+    make, arguments, state, items, pairs = reduced[:5]
     is_new = make is vars(copyreg)["__newobj__"]
     make, *arguments = arguments if is_new else (make, *arguments)
     return "object", _name_of(make), is_new, arguments, state, [*(items or ())], [*(pairs or ())]

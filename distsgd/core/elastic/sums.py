@@ -110,7 +110,7 @@ class Sums:
         assert oldest is self._open[0]
         try:
             while not isinstance(found := self.membership.wait(self._find, "a mean", blocks_script=False), Sum):
-                if (total := self._advance(*found)) is not None:  # type: ignore[arg-type]
+                if (total := self._advance(*found)) is not None:
                     found = Sum(oldest.place, total, oldest.present)
                     break
             self.remember(oldest.group, found)

@@ -87,7 +87,8 @@ def of_sparse(shape: Sequence[int], indices: Any, values: Any) -> Any:
     sums = np.bincount(where, values, len(places))
     if height == width > 3:
         is_kept = ~(abs(sums) < TOLERANCE)
-        return _of_entries(height, *np.divmod(places[is_kept], width), sums[is_kept])
+        rows, columns = np.divmod(places[is_kept], width)
+        return _of_entries(height, rows, columns, sums[is_kept])
     return np.bincount(places, sums, height * width).reshape(height, width)
 
 

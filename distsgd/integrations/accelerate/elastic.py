@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from torch import nn
 from torch.optim import Optimizer
@@ -182,7 +182,7 @@ class ElasticAccelerator:
     def _other_batches(self, loader: Any) -> Iterator[Any]:
         """Such a loader is not divided, and each machine evaluates the average."""
         if self.loop is None:
-            return iter(loader)
+            return cast("Iterator[Any]", iter(loader))
         self.loop.begin_evaluation()
         return self.loop.other_batches(loader, iter(loader), self.accelerator._models)
 

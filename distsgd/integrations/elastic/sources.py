@@ -8,7 +8,7 @@ import itertools
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Sized
 from contextlib import nullcontext, suppress
-from typing import Any
+from typing import Any, cast
 
 import torch
 from torch.utils._pytree import tree_leaves
@@ -76,7 +76,7 @@ class Indexed:
     def take(self, shares: Shares, count: int | None) -> Iterator[Any]:
         batches = (each for each in self.numbered.drawn_by(shares) for _ in range(self.repeats))
         self._batches.due = itertools.islice(batches, count)
-        return iter(self.loader)
+        return cast("Iterator[Any]", iter(self.loader))
 
     def _order(self, epoch: int) -> list[Any]:
         """All machines must shuffle alike, whatever random numbers they have drawn so far."""

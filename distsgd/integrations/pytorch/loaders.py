@@ -6,7 +6,7 @@ import operator
 import re
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 from torch import Tensor
@@ -36,7 +36,7 @@ class Measured:
         return self.length
 
     def __iter__(self) -> Iterator[Any]:
-        return iter(self.batch_sampler)
+        return cast("Iterator[Any]", iter(self.batch_sampler))
 
 
 class Source(NamedTuple):

@@ -69,7 +69,8 @@ def unpacked(state: Any, variables: Mapping[str, Any]) -> Any:
         return _module_with(unpacked(content, variables), variables).train(more[0])
     items = [unpacked(each, variables) for each in content]
     if kind == "defaultdict":
-        return defaultdict[Any, Any](FACTORIES.get(more[0]), dict(items))
+        factory: Any = FACTORIES.get(more[0])
+        return defaultdict(factory, dict(items))
     if kind in MAPPINGS:
         return MAPPINGS[kind](dict(items))
     return deque(items, more[0]) if kind == "deque" else SEQUENCES[kind](items)

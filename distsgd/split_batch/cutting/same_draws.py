@@ -37,7 +37,7 @@ class SameDraws(TorchDispatchMode):
     """Switches dropout off, and notes all other random draws. A part gets its `rows` of the `earlier` ones."""
 
     def __init__(self, earlier: Iterable[Draw], rows: range, samples: int) -> None:
-        super().__init__()
+        super().__init__()  # type: ignore[no-untyped-call]
         self.draws: list[Draw] = []
         self._earlier = deque(earlier)
         self._place = rows, samples
