@@ -20,7 +20,7 @@ class AllReduce(Stepwise):
 
     sends = frozenset({"gradients"})
     goes_on = True
-    cycle = 1
+    cycle = round_steps = 1
     steps_in_place = reuses_memory = True
 
     async def step(self, worker: Worker, s: State) -> None:

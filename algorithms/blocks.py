@@ -67,6 +67,10 @@ class Blocks(Stepwise):
     def has_interval(self) -> bool:
         return type(self.base) is LocalSteps and not self.base.by_speed
 
+    @property
+    def round_steps(self) -> int | None:
+        return self.period
+
     def check(self, workers: int) -> None:
         self.base.check(workers)
 
@@ -114,7 +118,7 @@ class Blocks(Stepwise):
     async def end_block(self, worker: Worker, s: Any) -> None:
         await self.base.settle(worker, s.inner)
         self._go_on_from(worker, s, await self.meet(worker, s))
-        if self.momentum == "reset" or worker.clients > 1:  # the next client must not get this one's
+        if self.momentum == "reset":
             worker.forget()
 
     async def settle(self, worker: Worker, s: Any) -> bool:

@@ -95,6 +95,10 @@ class DiLoCo(Blocks):
         scale = worker.size / sum(counts)
         return self.outer(worker, s, worker.update(lambda mean, x: torch.add(x, mean - x, alpha=scale), mean, s.x))
 
+    @property
+    def round_steps(self) -> int | None:
+        return None if self.dropped else self.period
+
     def follows(self, worker: Worker, s: State) -> bool:
         if self.dropped == 0 or worker.rank >= self.workers_at(s.k, worker.size):
             return True

@@ -48,6 +48,7 @@ class EagerDiLoCo(Blocks):
     eager: bool = True
 
     sends = frozenset({"early changes"})
+    round_steps = None  # each worker adds its own change early
     paper_symbols: ClassVar[Symbols] = {"H": "period", "mu": "outer_momentum"}
     short_run_momentum = "outer_momentum", 0.5
     steps_in_place = reuses_memory = counts_workers = True

@@ -41,6 +41,7 @@ class NoLoCo(Blocks):
     sends = frozenset({"parameters"})
     goes_on, gossips = False, True
     cycle = None  # pairs are drawn at random
+    round_steps = None
     paper_symbols: ClassVar[Symbols] = {
         "H": "period",
         "mu": "outer_momentum",

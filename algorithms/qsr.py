@@ -36,7 +36,7 @@ class QSR(Blocks):
     period: int = 4
     growth: float = 0.02
 
-    cycle = None  # rounds follow the learning rate
+    cycle = round_steps = None  # rounds follow the learning rate
     paper_symbols: ClassVar[Symbols] = {"H": "period", "H0": "period", "alpha": "growth"}
     steps_in_place = reuses_memory = replays = True
     reads_start = False

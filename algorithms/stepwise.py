@@ -39,6 +39,11 @@ class Stepwise(ABC):
     optimizer_steps: ClassVar[Literal["any", "plain", "signs"]] = "any"  # "plain" and "signs" forbid optimizer momentum
     cycle: ClassVar[int | None] = None  # its pattern of communication repeats after so many steps; None: unknown
 
+    @property
+    def round_steps(self) -> int | None:
+        """The mini-batches after which all workers have the same model again. With `clients`, they then take others."""
+        return None
+
     def check(self, workers: int) -> None:  # noqa: B027 - most settings fit any number
         """Raise a `ConfigError` or `ValueError` if the settings do not fit this number of workers."""
 
@@ -74,8 +79,11 @@ class Stepwise(ABC):
 
     async def run(self, worker: Worker) -> AsyncGenerator[Vector]:
         s: Any = worker.restore(None if worker.resumes else self.begin(worker, worker.initial()))
+        of_a_client = (self.round_steps or 1) if worker.clients > 1 else 1
         while await worker.has_work():
             await self.step(worker, s)
+            if of_a_client > 1 and worker.progress % of_a_client == 0:
+                worker.forget()  # the next client must not get this one's momentum
             yield self.iterate(s)
         if await self.settle(worker, s):
             yield self.iterate(s)

@@ -45,6 +45,8 @@ class Mix:
         """Sum in rank order. The worker takes over the weight of a neighbour that is gone, which no paper covers."""
         refuse_changed(x := self._vectors[place], self._versions[place], "mix")
         own = self._own + sum(w for j, w in self._weights.items() if j not in received)
+        if not isinstance(x, torch.Tensor):  # a number, such as `worker.weight`
+            return own * x + sum(self._weights[j] * vectors[place] for j, vectors in received.items())
         mixed = own * x if onto is None else torch.add(onto, x, alpha=own - 1)
         for j, vectors in received.items():
             mixed.add_(vectors[place], alpha=self._weights[j])  # safe in place: `mixed` is a new tensor

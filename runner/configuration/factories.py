@@ -10,6 +10,7 @@ from distsgd.core.conf.options import RUNNER_KEYS
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.schedules import Span
 from distsgd.runner.settings.corrections import method_as_begun
+from distsgd.runner.settings.identity import chosen
 from distsgd.runner.settings.schema import Config
 
 if TYPE_CHECKING:
@@ -40,7 +41,12 @@ def make_sampler(config: Config, dataset: Dataset) -> Sampler:
 
     config = Config(config)  # it may not be resolved yet
     share = config.evaluation.validation
-    return sampler_of(config, dataset.train_labels, trained_samples(dataset, share) if share else None)
+    round_steps = getattr(make_algorithm(config), "round_steps", None) if config.clients else 1
+    if type(round_steps) is not int or round_steps < 1:
+        problem = f"needs rounds after which all workers have the same model; {chosen(config, 'algorithm')} names none"
+        remedy = "use a method such as algorithm=fedavg, or give your own a property `round_steps` with their length"
+        raise ConfigError("clients", config.clients, problem, remedy)
+    return sampler_of(config, dataset.train_labels, trained_samples(dataset, share) if share else None, round_steps)
 
 
 def make_task(config: Config, device: torch.device, rank: int = 0) -> tuple[Dataset, Problem]:

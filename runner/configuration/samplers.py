@@ -6,8 +6,6 @@ from collections.abc import Iterator, Mapping
 import torch
 from torch import Tensor
 
-from distsgd.algorithms.allreduce import AllReduce
-from distsgd.algorithms.blocks import Blocks
 from distsgd.core.conf import names
 from distsgd.core.conf.build import build, locate, parameters_of
 from distsgd.runner.data.clients import Clients
@@ -23,9 +21,9 @@ from distsgd.runner.settings.identity import chosen
 from distsgd.runner.settings.schema import Config
 
 
-def sampler_of(config: Config, labels: Tensor, kept: Tensor | None = None) -> Sampler:
+def sampler_of(config: Config, labels: Tensor, kept: Tensor | None = None, round_steps: int = 1) -> Sampler:
     """Return the sampler for a training set with these labels, or for only its samples with the numbers `kept`."""
-    if names.short(config.sampling["_target_"]).startswith("runner."):
+    if is_built_in := names.short(config.sampling["_target_"]).startswith("runner."):
         labels = as_classes(labels)
     given = {"seed": config.seed, "ranks": config.ranks, "batch_size": config.batch_size}
     if not _is_split(config) and config.clients is None:
@@ -33,8 +31,13 @@ def sampler_of(config: Config, labels: Tensor, kept: Tensor | None = None) -> Sa
             seed_generators(config.seed, "split")
             sampler: Sampler = build(config.sampling, "sampling", labels if kept is None else labels[kept], **given)
         return sampler if kept is None else Renumbered(sampler, kept)
-    shards = _shards(config, labels)
-    if kept is not None:
+    if kept is None:
+        shards = _shards(config, labels)
+    elif config.clients and is_built_in:  # or the validation would take all samples of a small client
+        labels = labels[kept]
+        shards = [kept[each] for each in _shards(config, labels)]
+    else:
+        shards = _shards(config, labels)
         is_kept = torch.zeros(len(labels), dtype=torch.bool).index_fill_(0, kept, True)
         shards = [each[is_kept[each]] for each in shards]  # the split saw all labels, because it may come from a file
         problem = "gives a worker only samples that the validation takes"
@@ -42,7 +45,7 @@ def sampler_of(config: Config, labels: Tensor, kept: Tensor | None = None) -> Sa
         require(all(map(len, shards)), "sampling", chosen(config, "sampling"), problem, remedy)
         labels = labels[kept]
     if config.clients:
-        return Clients(labels, **given, shards=shards, workers=config.workers, period=config.algorithm.get("period", 1))
+        return Clients(labels, **given, shards=shards, workers=config.workers, period=round_steps)
     return WorkerShards(labels, **given, shards=shards)
 
 
@@ -51,10 +54,6 @@ def _check_clients(config: Config, clients: int, samples: int) -> None:
     problem = f"must be a multiple of the {workers} workers, which take one client each in a round"
     require(clients > 0 and clients % workers == 0, "clients", clients, problem, "change it, or nodes")
     require(clients <= samples, "clients", clients, f"must be at most the {samples:,} training samples")
-    method = locate(config.algorithm.get("_target_"), "algorithm")
-    has_rounds = isinstance(method, type) and issubclass(method, Blocks | AllReduce)
-    problem = "needs a method whose workers begin each round with the same model"
-    require(has_rounds, "clients", clients, problem, "use one such as algorithm=fedavg")
 
 
 def _shards_of_sampler(config: Config, labels: Tensor, clients: int) -> list[Tensor]:

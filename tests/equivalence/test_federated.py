@@ -1,10 +1,14 @@
 """FedAvg, FedProx and SCAFFOLD equal their papers' loops over clients, in the simulator and on real processes."""
 
+from dataclasses import dataclass
+
 import pytest
 import torch
 from harness import configure, relative, run, simulated_run
 
+from distsgd import Stepwise
 from distsgd.errors import ConfigError
+from distsgd.runner.configuration.samplers import sampler_of
 from distsgd.runner.training.task import Task
 
 WORKERS, CLIENTS, PERIOD, ROUNDS, RATE = 2, 6, 3, 8, 0.05
@@ -52,8 +56,51 @@ def test_each_client_has_the_same_chance():
 
 @pytest.mark.parametrize(
     ("words", "problem"),
-    [("algorithm=fedavg clients=7", "multiple of the 2"), ("algorithm=dpsgd clients=4", "the same model")],
+    [
+        ("algorithm=fedavg clients=7", "multiple of the 2"),
+        *((f"algorithm={name} clients=4", "the same model") for name in ("dpsgd", "noloco", "qsr", "eager_diloco")),
+        ("algorithm=diloco algorithm.dropped=0.5 clients=4", "the same model"),
+    ],
 )
 def test_clients_that_cannot_take_turns_are_refused(words, problem):
     with pytest.raises(ConfigError, match=problem):
         configure(*words.split(), "nodes=2", "gpus_per_node=1", "launcher=simulated")
+
+
+@dataclass
+class OwnFedAvg(Stepwise):
+    H: int = PERIOD
+
+    @property
+    def round_steps(self):
+        return self.H
+
+    async def step(self, worker, s):
+        s.x = worker.descend(s.x, await worker.gradient(s.x))
+        s.k += 1
+        if s.k % self.H == 0:
+            s.x = await worker.all_reduce(worker.weight * s.x, worker.everyone)
+
+
+@dataclass
+class WeightedGossip(Stepwise):
+    topology = "doubly_stochastic"
+
+    async def step(self, worker, s):
+        x = worker.descend(s.x, await worker.gradient(s.x))
+        total, weight = await worker.mix((worker.weight * x, worker.weight), worker.graph.at(0))
+        s.x = total / weight
+
+
+def test_a_users_method_takes_clients_with_fresh_momentum():
+    line = [word for word in LINE if not word.startswith(("algorithm.", "optimizer="))]
+    own = simulated_run(f"algorithm={__name__}:OwnFedAvg", *line)
+    assert relative(own[0, -1], simulated_run("algorithm=fedavg", f"algorithm.period={PERIOD}", *line)[0, -1]) < 1e-12
+
+
+def test_the_validation_empties_no_small_client():
+    config = configure("algorithm=fedavg", "clients=1000", "nodes=10", "gpus_per_node=1", "launcher=simulated")
+    kept = torch.arange(200, 1400)
+    shards = sampler_of(config, torch.arange(1400) % 10, kept).shards
+    assert all(map(len, shards))
+    assert torch.equal(torch.cat(shards).sort().values, kept)

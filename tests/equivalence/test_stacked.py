@@ -26,6 +26,8 @@ METHODS = [
     *("streaming_diloco", "step_ahead", "error_reset", "sparseloco", "choco", "decoupled_momentum"),
     "choco compression=none",
     "fedavg sampling=dirichlet",
+    "test_federated:OwnFedAvg clients=12 sampling=dirichlet",
+    "test_federated:WeightedGossip topology=ring sampling=dirichlet",
     "fedprox clients=12 sampling=dirichlet algorithm.period=3",
     "scaffold clients=8 sampling=by_label algorithm.period=2 nodes=2 gpus_per_node=2",
     "qsr algorithm.period=2 algorithm.growth=0.15 schedule=cosine",
