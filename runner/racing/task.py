@@ -174,7 +174,7 @@ class Task:
             settings |= {"cluster.links": [], "cluster.regions": None}
             settings |= {"cluster.compute.slow": None, "cluster.compute.sleep_ranks": []}
         if candidate.choice.compression == "power_sgd" and self.is_stand_in:
-            # At the same rank, a wider model sends a smaller share of its parameters. See docs/measurements.md.
+            # At the same rank, a wider model sends a smaller share of its parameters.
             share = self.shrinkage ** (-1 / 3)
             settings["cost.message_bytes"] = round(share * self.config.cost["message_bytes"])
             if speeds := speeds_of(cost, PowerSGD()):  # it still compresses the whole model
