@@ -314,6 +314,9 @@ class Member(ABC):
         compresses = self.compression is not None and not self.compression.skips_gradients
         if compresses and mean_over is not None and len(mean_over.ranks) > 1:
             return Composed(self._compressed_gradient(self.gradient(x, again=again), mean_over))
+        if isinstance(x, torch.Tensor) and x.ndim != 1:
+            remedy = "a row that `worker.client` picks needs .squeeze(0)"
+            raise RunFailedError(f"worker.gradient(x) needs a flat vector, but x has the shape {(*x.shape,)}; {remedy}")
         if self.dropped_a_mean:
             raise RunFailedError(
                 "worker.all_reduce(...) was called without await, so nothing was averaged; write "

@@ -13,6 +13,7 @@ class StandIn:
 
     __slots__ = ("share",)
     LENGTH = 10_000  # the length that slices refer to, whatever the real size
+    device = torch.device("cpu")
 
     def __init__(self, share: float = 1.0) -> None:
         self.share = share

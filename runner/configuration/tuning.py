@@ -44,7 +44,8 @@ def make_provisional(config: Settings) -> None:
     """Replace each `tune` by a default, so that the run can be checked before the search."""
     for key, value in dotted({"problem": {"loss": config.problem.get("loss")}}).items():
         problem = "cannot be tuned, because the loss also scores the runs"
-        require(value != TUNE, key, value, problem, "try several values with -m, or move the term into your method")
+        is_tuned = str(value).partition(":")[0] == TUNE
+        require(not is_tuned, key, value, problem, "try several values with -m, or move the term into your method")
     if not (keys := open_keys(config)):
         return
     for key in keys:

@@ -1,7 +1,7 @@
 """Values that depend on the other runs in a report: distinguishing names, shared settings and scaling."""
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from distsgd.errors import as_typed
 from distsgd.runner.report.provenance import SETUP, with_provenance
@@ -146,7 +146,8 @@ def is_in_steps(run: Row) -> bool:
 
 def with_scaling(frame: Frame, settings: Sequence[str]) -> Frame:
     """Add throughput, speed-up and scaling efficiency. The reference has the same `settings` and the fewest workers."""
-    rows = [row | dict.fromkeys(("samples_per_s", "speedup", "scaling_efficiency")) for row in records(frame)]
+    empty: dict[str, Any] = dict.fromkeys(("samples_per_s", "speedup", "scaling_efficiency"))
+    rows = [row | empty for row in records(frame)]
     timed = [row for row in rows if all(map(row.get, ("iteration_time_s", "global_batch_size", "workers")))]
     for row in timed:
         row["samples_per_s"] = row["global_batch_size"] / row["iteration_time_s"]

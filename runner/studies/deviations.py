@@ -43,7 +43,7 @@ def deviations_of(study: catalogue.Study, cells: Sequence[Settings]) -> list[str
         own = _at_scale_paper([study], method)
         candidates, keys = own or _at_scale_paper(catalogue.of_paper(study.paper), method), None
         if not candidates:
-            line = (f"experiment={study.paper}/paper", f"algorithm={method}")
+            line = Request.of([f"experiment={study.paper}/paper", f"algorithm={method}"])
             candidates, keys = _composed((line,)), paper_keys(study.paper)
         for number, run in enumerate(runs):
             same_size_first = sorted(candidates, key=lambda paper: paper.nodes != run.nodes)

@@ -7,7 +7,7 @@ import torch
 from harness import configure, relative, run, simulated_run
 
 from distsgd import Stepwise
-from distsgd.errors import ConfigError
+from distsgd.errors import ConfigError, RunFailedError
 from distsgd.runner.configuration.samplers import sampler_of
 from distsgd.runner.training.task import Task
 
@@ -104,3 +104,13 @@ def test_the_validation_empties_no_small_client():
     shards = sampler_of(config, torch.arange(1400) % 10, kept).shards
     assert all(map(len, shards))
     assert torch.equal(torch.cat(shards).sort().values, kept)
+
+
+class Unflattened(Stepwise):
+    async def step(self, worker, s):
+        s.x = worker.descend(s.x, await worker.gradient(s.x)) + s.x.new_zeros(1, len(s.x))[worker.client]
+
+
+def test_a_model_with_a_row_added_is_refused():
+    with pytest.raises(RunFailedError, match=r"needs a flat vector.*squeeze"):
+        simulated_run(f"algorithm={__name__}:Unflattened", "nodes=2", "gpus_per_node=1", "steps=3")

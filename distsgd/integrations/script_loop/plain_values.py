@@ -69,8 +69,8 @@ def unpacked(state: Any, variables: Mapping[str, Any]) -> Any:
         return _module_with(unpacked(content, variables), variables).train(more[0])
     items = [unpacked(each, variables) for each in content]
     if kind == "defaultdict":
-        factory: Any = FACTORIES.get(more[0])
-        return defaultdict(factory, dict(items))
+        restored: dict[Any, Any] = defaultdict(FACTORIES.get(more[0]))
+        return restored | dict(items)
     if kind in MAPPINGS:
         return MAPPINGS[kind](dict(items))
     return deque(items, more[0]) if kind == "deque" else SEQUENCES[kind](items)

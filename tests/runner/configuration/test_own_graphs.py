@@ -152,7 +152,7 @@ def test_a_method_without_a_topology_runs_once_beside_the_others(baseline, gossi
     first, *others = cells(f"algorithm={baseline},{gossip}", *about_graphs.split())
     assert [first] == cells(f"algorithm={baseline}")
     assert len(others) == count
-    assert all(any(word.startswith("topology") for word in words) for _, words in others)
+    assert all(any(each.group == "topology" for each in settings) for _, settings in others)
 
 
 def test_a_setting_reaches_only_the_graphs_that_have_it():

@@ -118,7 +118,7 @@ IMAGES = torch.zeros(4, 1, 2, 2)
     [
         (torch.arange(4) % 2 + 1, "labels lie between 1 and 2, and must lie between 0 and 1"),
         (torch.arange(3) % 2, r"labels are \(3,\) int64, and must be \(4,\) int64"),
-        (torch.zeros(4, 2, dtype=torch.int64), r"labels are \(4, 2\) int64"),
+        (torch.zeros(4, 3, dtype=torch.int64), r"labels are \(4, 3\) int64"),
         (torch.full((4,), 0.5), "must be whole numbers"),
     ],
     ids=["from 1", "too few", "columns", "floats"],

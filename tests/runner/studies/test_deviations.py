@@ -122,3 +122,8 @@ def test_what_is_unverified_of_a_papers_setting_is_said() -> None:
     assert groups - papers == {"text", "communication", "sizes", "questions", "relaysgd"}
     for paper in papers:
         assert "unverified" in paper_setting(paper)
+
+
+def test_an_added_method_is_held_against_the_papers_preset() -> None:
+    cells = [config for config, _ in compose(Request.of(["experiment=sgp/virtual", "algorithm=d2"]))]
+    assert "epochs 12 (scale=paper: 90)" in deviations_of(catalogue.load("sgp/accuracy"), cells)
