@@ -15,7 +15,7 @@ from distsgd.own_loop.script.flat_model import is_sharded
 
 NUMBERS = bool, int, float, type(None)
 SEQUENCES = {each.__name__: each for each in (list, tuple, set, deque)}
-MAPPINGS = {each.__name__: each for each in (dict, OrderedDict, defaultdict, Counter)}
+MAPPINGS: dict[str, Any] = {each.__name__: each for each in (dict, OrderedDict, defaultdict, Counter)}
 FACTORIES: dict[str, Any] = {each.__name__: each for each in (list, dict, set, int, float)}
 
 
@@ -69,8 +69,7 @@ def unpacked(state: Any, variables: Mapping[str, Any]) -> Any:
         return _module_with(unpacked(content, variables), variables).train(more[0])
     items = [unpacked(each, variables) for each in content]
     if kind == "defaultdict":
-        restored: dict[Any, Any] = defaultdict(FACTORIES.get(more[0]))
-        return restored | dict(items)
+        return defaultdict[Any, Any](FACTORIES.get(more[0]), dict(items))
     if kind in MAPPINGS:
         return MAPPINGS[kind](dict(items))
     return deque(items, more[0]) if kind == "deque" else SEQUENCES[kind](items)
