@@ -127,7 +127,7 @@ def a_shared_folder(job, machines):
 
 
 def a_useless_machine_in_the_same_folder(job, machines):
-    job.options = {"epochs": 40}  # nobody waits while the second machine times itself
+    job.options = {"epochs": 70}  # nobody waits while the second machine times itself, and proves the cutting
     first = job.join("--machines", "2", sample_s=0.01)
     second = machines.add()
     second.working_folder = first.folder
