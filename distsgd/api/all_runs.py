@@ -15,6 +15,7 @@ from distsgd.runner.commands.options import settled
 from distsgd.runner.report.tables import LISTED
 from distsgd.runner.report.unfinished import reason_of
 from distsgd.runner.request.from_python import plain
+from distsgd.runner.request.request import Setting
 from distsgd.runner.request.typed import TOP, built_in_options
 from distsgd.runner.runs.differences import differing
 from distsgd.runner.runs.finding import TRIAL_KEYS, configured_values, find_runs, is_equal, is_trial
@@ -118,8 +119,8 @@ def conditions_in(where: Mapping[str, Any] | str | Iterable[str], prefix: str = 
                 conditions.append((f"{prefix}{key}", [*map(as_typed, wanted)]))
         return conditions
     for text in where if isinstance(where, Iterable) and not isinstance(where, str) else [where]:
-        key, _, values = str(text).partition("=")
         is_condition = re.fullmatch(r"[\w.]+=(?!=).*", str(text))
         require(is_condition, "where", text, "is not a condition", 'write {"nodes": 4} or "nodes=4"')
-        conditions.append((key, [values, *values.split(",")]))
+        setting = Setting.of(str(text))
+        conditions.append((setting.key, [setting.value, *setting.values]))
     return conditions

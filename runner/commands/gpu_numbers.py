@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from distsgd.runner.commands.findings import Finding
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs.folder import RunFolder
 
 SMALL = ("nodes=2", "steps=12", "model.hidden=[16]", "evaluation.own=end", "launcher=local")
@@ -21,7 +22,7 @@ def methods() -> list[str]:
     """Return the methods whose results do not depend on timing."""
     from distsgd.runner.planning.methods import on_cluster
 
-    every = on_cluster(["nodes=2", "cost.message_bytes=4", "cost.seconds_per_gradient=1"])
+    every = on_cluster(Request.of(["nodes=2", "cost.message_bytes=4", "cost.seconds_per_gradient=1"]))
     return [name for name, config in every if not config.asynchronous and not _is_timed(config.algorithm)]
 
 

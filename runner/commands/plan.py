@@ -4,7 +4,6 @@ import csv
 import math
 import re
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -16,8 +15,8 @@ from distsgd.runner.commands.options import Format, prose, say, text_of, user_er
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.planning import calibrated
 from distsgd.runner.planning.surviving import DISK, Hazard
-from distsgd.runner.request.request import Request
-from distsgd.runner.request.typed import key_of, refuse_sweeps, settings
+from distsgd.runner.request.request import Request, Setting
+from distsgd.runner.request.typed import refuse_sweeps, settings
 from distsgd.runner.settings import quantities
 from distsgd.runner.settings.config import select
 from distsgd.runner.settings.schema import Composed
@@ -80,73 +79,69 @@ def check_figure(figure: Path) -> None:
 
 
 def hazard_of(
-    per_hour: float | None, restart_s: float | None, checkpoint_s: float | None, typed: Sequence[str] = ()
+    per_hour: float | None, restart_s: float | None, checkpoint_s: float | None, detection: str = ""
 ) -> Hazard | None:
-    """Check the options about failures. Return None if there are none."""
+    """Check the options about failures. Return None if there are none. `detection` is failures.detection_s."""
     given = {"--failures-per-hour": per_hour, "--restart-seconds": restart_s, "--checkpoint-seconds": checkpoint_s}
     for option, value in given.items():
         if value is not None:
             require(1e-9 <= value <= 1e9, option, f"{value:g}", "must be above 0 and at most 1e9", "or leave it out")
             require(per_hour, option, f"{value:g}", "needs a failure rate", "add one, such as --failures-per-hour 0.1")
-    detections = [quantities.parse(word.partition("=")[2]) for word in typed if key_of(word) == "failures.detection_s"]
-    detection_s = float(next(filter(None, reversed(detections)), DETECTION_S))
+    detection_s = float(quantities.parse(detection) or DETECTION_S)
     return Hazard(per_hour, restart_s or RESTART_S, checkpoint_s, detection_s) if per_hour else None
 
 
-def cluster_overrides(
-    typed: Sequence[str], nodes: int, bandwidth: str | None, methods: str | None, command: str = "plan"
-) -> list[str]:
-    """Check the user's overrides, and add those that describe the cluster."""
-    given = Request.of(named := calibrated.by_name(typed))
-    flags = Request(folders=given.folders).words
-    _refuse_flags(replace(given, folders=()).words, command)
-    words = replace(Request.of(settings(named)), folders=()).words  # from here on, each setting has one spelling
-    _refuse_flags(words, command)
-    refuse_sweeps(Request.of(words), command)
-    keys = {word.partition("=")[0] for word in words}
-    has_method = methods is not None or "algorithm._target_" in keys
-    for word in words:
-        key, _, value = word.partition("=")
-        if key == "algorithm" or (key.startswith("algorithm") and not has_method):
-            raise ConfigError(key, value, "choose methods with --methods, and their periods with --intervals")
-    defaults = {"cluster": "cloud_10g", "gpus_per_node": 1, "nodes": nodes}
-    words += [f"{key}={value}" for key, value in defaults.items() if key not in keys]
-    words += flags
+def request_of(typed: Sequence[str], command: str = "plan") -> Request:
+    """Parse the settings of a command that takes no sweep, and no flag of run-experiment but --config-dir."""
+    words = calibrated.by_name(typed)
+    _refuse_flags(Request.of(words), command)  # before a mistyped option is taken for a setting
+    request = Request.of(settings(words))
+    _refuse_flags(request, command)
+    refuse_sweeps(request, command)
+    return request
+
+
+def _refuse_flags(request: Request, command: str) -> None:
+    for flag in ["-m"] if request.is_sweep else request.flags:
+        require(flag[:1] != "-", flag, ..., "there is no such option", f"`experiments {command} --help` lists them")
+
+
+def with_cluster(request: Request, nodes: int, bandwidth: str | None, methods: str | None) -> Request:
+    """Check the user's settings, and add those that describe the cluster."""
+    has_method = methods is not None or "algorithm._target_" in request.keys
+    for each in [*request, *map(Setting.of, request.flags)]:  # a stray word may be a key without its value
+        if each.key == "algorithm" or (each.key.startswith("algorithm") and not each.prefix and not has_method):
+            raise each.refusal("choose methods with --methods, and their periods with --intervals")
+    request = request.with_defaults({"cluster": "cloud_10g", "gpus_per_node": 1, "nodes": nodes})
     if bandwidth is not None:
         bits = quantity(bandwidth, "--bandwidth", "1G", "bits per second")
         require(bits >= 1e6, "--bandwidth", bandwidth, "must be 1M or more, in bits per second")
-        words += [*_reduction_overrides(words, bits / 8), f"cluster.inter.bandwidth={bits / 8}"]
-    return words
+        request += Request.of_values(_reduction_speed(request, bits / 8) | {"cluster.inter.bandwidth": bits / 8})
+    return request
 
 
-def _reduction_overrides(words: Sequence[str], bandwidth: float) -> list[str]:
+def _reduction_speed(request: Request, bandwidth: float) -> dict[str, float]:
     """A measured cluster has a separate speed for all-reduces. Keep its share of the link's, unless it was typed."""
-    config, key = _cluster_and_cost(words), "cluster.reduction_link.bandwidth"
+    config, key = _cluster_and_cost(request), "cluster.reduction_link.bandwidth"
     reduction, link = select(config, key), select(config, "cluster.inter.bandwidth")
-    is_typed = {key, "cluster.reduction_link"} & {*map(key_of, words)}
+    is_typed = {key, "cluster.reduction_link"} & request.keys
     if is_typed or not all(isinstance(each, int | float) and each > 0 for each in (reduction, link)):
-        return []
-    return [f"{key}={max(1e5, reduction / link * bandwidth)}"]
+        return {}
+    return {key: max(1e5, reduction / link * bandwidth)}
 
 
-def _refuse_flags(words: Sequence[str], command: str) -> None:
-    for word in words:
-        require(word[:1] != "-", word, ..., "there is no such option", f"`experiments {command} --help` lists them")
-
-
-def _cluster_and_cost(words: Sequence[str]) -> Composed:
+def _cluster_and_cost(request: Request) -> Composed:
     from distsgd.runner.request.compose import compose
 
-    groups = ("nodes", "cluster", "cost", "experiment", "scale", "--config-dir")
-    [(config, _)] = compose(
-        Request.of(["launcher=simulated", *(word for word in words if re.split("[.@]", key_of(word))[0] in groups)])
-    )
+    groups = ("nodes", "cluster", "cost", "experiment", "scale")
+    kept = tuple(each for each in request if each.group.partition("@")[0] in groups)
+    [(config, _)] = compose(Request.of(["launcher=simulated"]) + Request(kept, request.folders))
     return config
 
 
-def check_limits(words: Sequence[str], most_nodes: int) -> None:
+def check_limits(request: Request, most_nodes: int) -> None:
     """Apply the limits of the options to the settings that they stand for, whether typed or read from a file."""
-    config = _cluster_and_cost(words)
+    config = _cluster_and_cost(request)
     problem = f"must be 2 or more, and at most {most_nodes:,}"
     require(2 <= config.nodes <= most_nodes, "nodes", config.nodes, problem, "give the number of machines")
     if isinstance(value := select(config, key := "cost.seconds_per_gradient"), int | float):
@@ -154,60 +149,61 @@ def check_limits(words: Sequence[str], most_nodes: int) -> None:
 
 
 def cost_overrides(
-    words: list[str],
+    request: Request,
     parameters: str | None,
     seconds: float | None,
-    measure: Callable[[Sequence[str], float | None], "Own"] | None = None,
-) -> list[str]:
+    measure: Callable[[Request, float | None], "Own"] | None = None,
+) -> Request:
     """Set the message size (float32) and the time per gradient. Measure them on the model if they are not given.
 
     Compression is charged as on a GPU, unless the gradient was timed on a CPU or the user has chosen otherwise.
     """
     from distsgd.runner.planning.measuring import has_model, measured
 
-    compress_on, frozen = _compress_on(words, "gpu"), []
+    compress_on, frozen = _compress_on(request, "gpu"), Request()
     count = None if parameters is None else quantity(parameters, "--parameters", "30M")
     require(not count or count >= 1000, "--parameters", parameters, "is too few", "write 30M for 30 million")
-    has_preset = any(key_of(word) == "cost" and word != "cost=none" for word in words)
-    if seconds is None and not has_preset and (seconds := calibrated.machine_of(words).seconds):
+    has_preset = request.get("cost", "none") != "none"
+    if seconds is None and not has_preset and (seconds := calibrated.machine_of(request).seconds):
         typer.echo(f"from the cluster file: {1e3 * seconds:.4g} ms per gradient; --seconds replaces that", err=True)
     if (count is None or seconds is None) and not has_preset:
-        if not has_model(words):
+        if not has_model(request):
             remedy = "set --parameters and --seconds, or name a model to measure (model=resnet18 dataset=cifar10)"
             missing = "--seconds" if count else "--parameters"
             raise ConfigError(missing, ..., "is missing", f"{remedy}, or a known workload (cost=resnet50_v100_fp32)")
-        size, gradient_s, timed_on, frozen_bytes = (measure or measured)([*words, *compress_on], seconds)
+        size, gradient_s, timed_on, frozen_bytes = (measure or measured)(request + compress_on, seconds)
         if timed_on == "cpu" and not seconds:
-            compress_on = _compress_on(words, "cpu")
+            compress_on = _compress_on(request, "cpu")
         timed = "" if seconds else f", {1e3 * gradient_s:.4g} ms per gradient"
         typer.echo(f"measured here: {size:,} parameters{timed}", err=True)
-        if frozen_bytes and count is None and "cost.frozen_bytes" not in map(key_of, words):
-            frozen = [f"++cost.frozen_bytes={frozen_bytes}"]
+        if frozen_bytes and count is None and "cost.frozen_bytes" not in request.keys:
+            frozen = Request.of_values({"++cost.frozen_bytes": frozen_bytes})
         count, seconds = count or size, seconds or gradient_s
-    given = {"message_bytes": count and round(4 * count), "seconds_per_gradient": seconds}
-    return [f"cost.{key}={value}" for key, value in given.items() if value] + compress_on + frozen
+    given = {"cost.message_bytes": count and round(4 * count), "cost.seconds_per_gradient": seconds}
+    return Request.of_values({key: value for key, value in given.items() if value}) + compress_on + frozen
 
 
-def _compress_on(words: list[str], device: str) -> list[str]:
-    cost = _cluster_and_cost(words).cost
-    if cost.get("compress_on") or "cost.compress_on" in map(key_of, words):
-        return []
-    return [f"{'' if 'compress_on' in cost else '+'}cost.compress_on={device}"]  # a user's own file may lack the key
+def _compress_on(request: Request, device: str) -> Request:
+    cost = _cluster_and_cost(request).cost
+    if cost.get("compress_on") or "cost.compress_on" in request.keys:
+        return Request()
+    prefix = "" if "compress_on" in cost else "+"  # a user's own file may lack the key
+    return Request.of_values({f"{prefix}cost.compress_on": device})
 
 
-def _layer_overrides(words: list[str]) -> list[str]:
+def _with_layers(request: Request) -> Request:
     """Give a typed compression the shapes of the layers, if it needs them."""
     from distsgd.runner.planning.measuring import as_network, has_model, planned_shapes
     from distsgd.runner.request.compose import compose
     from distsgd.runner.settings.identity import BY_SHAPE
 
-    if not any(key_of(word) == "compression" for word in words):
-        return []
-    [(config, _)] = compose(Request.of([word for word in words if not key_of(word).startswith("algorithm.")]))
+    if "compression" not in request.keys:
+        return request
+    [(config, _)] = compose(request.outside("algorithm"))
     if (config.compression or {}).get("_target_") not in BY_SHAPE or config.cost.get("network"):
-        return []
-    say(None if has_model(words) else ASSUMED_LAYERS)
-    return [as_network(planned_shapes(words, config))]
+        return request
+    say(None if has_model(request) else ASSUMED_LAYERS)
+    return request + as_network(planned_shapes(request, config))
 
 
 def _check_batch(cost: str, gpus: int, batch: str) -> None:
@@ -268,10 +264,11 @@ def plan(
         from distsgd.runner.planning.rows import Question, led_by
         from distsgd.runner.report.figures import save
 
-        words, length = cluster_overrides(typed or (), nodes, bandwidth, methods), _length(steps, samples, batch)
+        request = with_cluster(request_of(typed or ()), nodes, bandwidth, methods)
+        length = _length(steps, samples, batch)
         check_figure(figure)
         gpu_bytes = gpu_bytes_of(gpu_memory)
-        hazard = hazard_of(failures_per_hour, restart_seconds, checkpoint_seconds, words)
+        hazard = hazard_of(failures_per_hour, restart_seconds, checkpoint_seconds, request.get("failures.detection_s"))
         for option, value in {"--seconds": seconds, "--price-per-hour": price_per_hour, "--watts": watts}.items():
             if value is not None:
                 require(0 < value < math.inf, option, f"{value:g}", "must be a number above 0")
@@ -280,16 +277,14 @@ def plan(
         are_whole = all(each.is_integer() for each in every)
         require(are_whole, "--intervals", intervals, f"must be whole numbers of steps, such as {INTERVALS}")
         chosen = [name.strip() for name in methods.split(",")] if methods else None
-        check_limits(words, MOST_NODES)
-        words += cost_overrides(words, parameters, seconds)
-        words += _layer_overrides(words)
-        given = _cluster_and_cost(words)
-        shapes = [] if chosen else planned_shapes(words, given)
-        knows_layers = has_model(words) or given.cost.get("network")
-        words = [word for word in words if key_of(word).partition(".")[0] not in ("model", "dataset")]
-        question = Question(words, [*map(int, every)], hazard, gpu_bytes, shapes)
+        check_limits(request, MOST_NODES)
+        request = _with_layers(request + cost_overrides(request, parameters, seconds))
+        given = _cluster_and_cost(request)
+        shapes = [] if chosen else planned_shapes(request, given)
+        knows_layers = has_model(request) or given.cost.get("network")
+        question = Question(request.outside("model", "dataset"), [*map(int, every)], hazard, gpu_bytes, shapes)
         is_data = table_format in (Format.csv, Format.json)
-        is_short, is_open = not (chosen or all_rows or is_data), not (chosen or question.has_compression)
+        is_short, is_open = not (chosen or all_rows or is_data), not (chosen or request.has_under("compression"))
         ways = question.usual() if is_short else question.rows(chosen)
         config = next(way for way in ways if not way.variant).asked.config
         if length is not None and samples is not None:

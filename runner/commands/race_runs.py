@@ -16,7 +16,6 @@ from distsgd.runner.launchers.launch import run_all
 from distsgd.runner.plan.lines import plan_lines
 from distsgd.runner.racing.ladder import Point
 from distsgd.runner.racing.lines import Line, Result, resolved
-from distsgd.runner.request.request import Request
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.run import damage, own_scores
 from distsgd.runner.settings.schema import Config
@@ -29,7 +28,7 @@ AGAIN_S = 5.0  # the alarm repeats, in case it was taken for a candidate's error
 def sweep(lines: Sequence[Line]) -> list[Result]:
     """Tune the rates that are `tune`, and make one run for each line. Finished runs are found, and not repeated."""
     with contextlib.redirect_stdout(io.StringIO()):
-        cells, request = resolved(lines), Request.of(lines[0].typed)
+        cells, request = resolved(lines), lines[0].typed
         searches = {number: Search([cell]) for number, cell in enumerate(cells) if is_open(cell[0])}
         if searches:
             _check(tune([*searches.values()], request))

@@ -3,7 +3,6 @@
 import json
 import math
 import time
-from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -15,11 +14,11 @@ from typer import Argument, Option
 
 from distsgd.runner.commands import plan
 from distsgd.runner.commands.options import Format, names_in, prose, say, text_of, user_errors
-from distsgd.runner.errors import InterruptedRunError, require
+from distsgd.runner.errors import ConfigError, InterruptedRunError, require
 from distsgd.runner.planning import calibrated
 from distsgd.runner.request.request import Request
 from distsgd.runner.request.short_names import in_full
-from distsgd.runner.request.typed import key_of, refusal, refuse_sweeps, settings
+from distsgd.runner.request.typed import refuse_sweeps, settings
 
 if TYPE_CHECKING:
     from distsgd.runner.racing.answer import Answer, Guess
@@ -70,17 +69,18 @@ def recommend(
             require(value is None or 0 < value < math.inf, f"--{name}", value, "must be a number above 0")
         plan.check_figure(figure)
         gpu_bytes = plan.gpu_bytes_of(gpu_memory)
-        hazard = plan.hazard_of(failures_per_hour, restart_seconds, checkpoint_seconds, typed or ())
-        words = calibrated.with_gpus(_checked(typed or ()))
-        words = plan.cluster_overrides(words, nodes, bandwidth, None, "recommend")
-        words, raced = _checked(in_full(Request.of(words)).words), _checked(settings(race or ()))
-        refuse_sweeps(Request.of(raced), "recommend")
-        keys = {key_of(word).partition(".")[0] for word in words}
-        require("dataset" in keys, "dataset", ..., "is missing", "add your data: dataset=text dataset.root=mine.txt")
-        for key in keys & {"steps", "epochs", "tokens"}:
+        hazard = plan.hazard_of(failures_per_hour, restart_seconds, checkpoint_seconds)
+        _checked(Request.of(typed or ()))  # first, so that a refusal quotes the user's own spelling
+        request = calibrated.with_gpus(plan.request_of(typed or (), "recommend"))
+        request = _checked(in_full(plan.with_cluster(request, nodes, bandwidth, None)))
+        raced = _checked(Request.of(settings(race or ())))
+        refuse_sweeps(raced, "recommend")
+        has_data = request.has_under("dataset") or "dataset" in request.flags  # composing refuses a stray word
+        require(has_data, "dataset", ..., "is missing", "add your data: dataset=text dataset.root=mine.txt")
+        for key in request.keys & {"steps", "epochs", "tokens"}:
             require(not hours, "--hours", hours, f"the length is set twice, also by {key}=", "keep one of them")
-        problem = "needs the length of the real run"
-        require(not gigabytes or hours or "steps" in keys, "--gigabytes", gigabytes, problem, "add --hours or steps=")
+        has_length, problem = hours or "steps" in request.keys, "needs the length of the real run"
+        require(not gigabytes or has_length, "--gigabytes", gigabytes, problem, "add --hours or steps=")
 
         from distsgd.runner.commands.race_runs import run_until, sweep
         from distsgd.runner.launchers import local
@@ -88,19 +88,19 @@ def recommend(
         from distsgd.runner.planning.plan import ACCUMULATION
         from distsgd.runner.racing.answer import Answer, Guess
         from distsgd.runner.racing.race import Limits, Race, length_for
-        from distsgd.runner.racing.task import ONLY_REAL, composed, make_task, overridden, without
+        from distsgd.runner.racing.task import composed, make_task, on_one_gpu
         from distsgd.runner.report.figures import save
 
-        plan.check_limits(words, MOST_NODES)
-        if raced:
-            plan.check_limits(overridden(words, raced), MOST_NODES)
+        plan.check_limits(request, MOST_NODES)
+        if raced.settings:
+            plan.check_limits(request.outside(*raced.keys) + raced, MOST_NODES)
         measure = partial(measured, limit_s=min(20, 60 * minutes / 10))
-        cost = plan.cost_overrides([*without(words, *ONLY_REAL), "gpus_per_node=1"], parameters, seconds, measure)
-        task, chosen = make_task([*words, *cost], raced), names_in(methods) or ()
+        cost = plan.cost_overrides(on_one_gpu(request), parameters, seconds, measure)
+        task, chosen = make_task(request, cost, raced), names_in(methods) or ()
         for name in chosen:
-            composed([*task.raced, f"algorithm={'allreduce' if name == ACCUMULATION else name}"])
+            composed(task.raced.with_values({"algorithm": "allreduce" if name == ACCUMULATION else name}))
         real_s, most_bytes = hours and 3600 * hours, gigabytes and 1e9 * gigabytes
-        limits = Limits(target, real_s, composed(words).steps, most_bytes, gpu_bytes, hazard)
+        limits = Limits(target, real_s, composed(request).steps, most_bytes, gpu_bytes, hazard)
         local.warm_up([task.config])
         steps = race_steps or length_for(minutes, task.config.nodes)
         contest = Race(task, steps, limits, chosen)
@@ -122,11 +122,14 @@ def recommend(
             say(f"To continue this race with more --minutes, keep its length with --race-steps {steps}.")
 
 
-def _checked(words: Sequence[str]) -> list[str]:
-    for word in words:
-        if why := NOT_TYPED.get(key_of(word).partition(".")[0]):
-            raise refusal(word, *why)
-    return [*words]
+def _checked(request: Request) -> Request:
+    for stray in request.flags:  # such as a key without its value
+        if why := NOT_TYPED.get(stray.partition(".")[0]):
+            raise ConfigError(stray, ..., *why)
+    for setting in request:
+        if why := NOT_TYPED.get(setting.group):
+            raise setting.refusal(*why)
+    return request
 
 
 def _length(answer: "Answer | Guess") -> tuple[float, bool]:
@@ -138,7 +141,7 @@ def _length(answer: "Answer | Guess") -> tuple[float, bool]:
     if limits.seconds:
         return limits.real_steps(answer.race.step(winner)), False
     steps = task.real.steps * (task.config.nodes if winner.is_alone and not limits.steps else 1)
-    if task.has_typed("steps", "epochs", "tokens"):
+    if task.typed.has_under("steps", "epochs", "tokens"):
         return steps, False
     if reached and not task.is_stand_in:
         return reached.steps, False
@@ -169,7 +172,7 @@ def _print(answer: "Answer | Guess", table_format: Format) -> None:
     lines = [prose(sentence, table_format), f"    {command}"]
     if is_default:
         lines.append("Its length is only a default. Give your own with steps=, epochs= or --hours.")
-    if not (task.is_text or task.has_typed("model")):
+    if not (task.is_text or task.typed.has_under("model")):
         lines.append("Add your model to this command with model=.")
     if code:
         lines.append(

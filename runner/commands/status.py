@@ -14,6 +14,7 @@ from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.runner.launchers.queue import Job
 from distsgd.runner.launchers.tail import Tail
 from distsgd.runner.report.formats import Cell, Column, Table
+from distsgd.runner.request.request import Setting
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.divergence import has_diverged
 from distsgd.runner.runs.files import Row
@@ -24,7 +25,7 @@ from distsgd.runner.runs.run import ACTIVE, Run
 from distsgd.runner.runs.throughput import speed_so_far
 
 TAIL_BYTES = 4096  # enough for more than ten rows
-IN_TITLE = ("algorithm", "nodes", "gpus_per_node", "seed", "experiment", "+experiment", "launcher", "results_dir")
+IN_TITLE = ("algorithm", "nodes", "gpus_per_node", "seed", "experiment", "launcher", "results_dir")
 STOPPED = ("failed", "interrupted")
 EXPLAINED = (*STOPPED, "unknown")  # "unknown" means that SLURM has no record of the job
 UNDER_WAY = (*ACTIVE, "suspended", "unknown")
@@ -58,7 +59,7 @@ def describe(runs: Sequence[Run], queue: Mapping[Path, Job]) -> list[Row]:
 
 def _overrides(run: Run) -> list[str]:
     with suppress(OSError):
-        return [line for line in RunFolder(run.folder).overrides() if line.partition("=")[0] not in IN_TITLE]
+        return [line for line in RunFolder(run.folder).overrides() if Setting.of(line).key not in IN_TITLE]
     return []
 
 

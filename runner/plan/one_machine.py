@@ -1,15 +1,15 @@
 """`run-experiment --baseline`: run the same command on one machine too, for comparison."""
 
-import re
 from collections.abc import Sequence
 
 from distsgd.runner.request.compose import compose, naming
 from distsgd.runner.request.request import ComposedRun, Request
 from distsgd.runner.settings.schema import Composed
 
-_DISTRIBUTED = re.compile(
-    r"(algorithm|topology|compression|server|failures|sampling|nodes|evaluation\.model"
-    r"|cluster\.(inter|links|regions|core_bandwidth|compute\.(slow|sleep_ranks))|launcher\.(rendezvous|node_rank))(\.|$)"
+_DISTRIBUTED = (
+    *("algorithm", "topology", "compression", "server", "failures", "sampling", "nodes", "evaluation.model"),
+    *("cluster.inter", "cluster.links", "cluster.regions", "cluster.core_bandwidth", "cluster.compute.slow"),
+    *("cluster.compute.sleep_ranks", "launcher.rendezvous", "launcher.node_rank"),
 )
 """Settings that only mean something for several machines."""
 METHOD = {"_target_": "distsgd.algorithms.allreduce.AllReduce", "worker": "node"}
@@ -21,15 +21,13 @@ def alone(line: Request) -> Request:
     >>> print(alone(Request.of(["-m", "algorithm=diloco", "algorithm.period=4,8", "nodes=4", "steps=300", "seed=0,1"])))
     -m steps=300 seed=0,1 algorithm=allreduce nodes=1
     """
-    return line.keeping(lambda each: not _DISTRIBUTED.match(each.key)).with_values(
-        {"algorithm": "allreduce", "nodes": 1}
-    )
+    return line.outside(*_DISTRIBUTED).with_values({"algorithm": "allreduce", "nodes": 1})
 
 
 def baselines(line: Request, cells: Sequence[ComposedRun]) -> list[ComposedRun]:
     """Return the one-machine runs for the cells of a command line."""
     line = alone(line)
-    if "optimizer" not in line.keys and any(each.group == "optimizer" for each in line):  # keep the method's optimizer
+    if "optimizer" not in line.keys and line.has_under("optimizer"):  # keep the method's optimizer
         optimizers = sorted({str(config.choices["optimizer"]) for config, _ in cells})
         line = line.with_values({"optimizer": ",".join(optimizers)}).as_sweep()
     with naming(line):

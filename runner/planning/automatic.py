@@ -10,7 +10,7 @@ from distsgd.errors import ConfigError
 from distsgd.runner.planning.facts import facts_of
 from distsgd.runner.planning.plan import Way, throughput, with_settings
 from distsgd.runner.planning.rows import Question
-from distsgd.runner.request.typed import key_of
+from distsgd.runner.request.request import Request
 
 
 @dataclass(frozen=True)
@@ -51,9 +51,8 @@ def automatic(question: Question, steps: float | None) -> Automatic | None:
 
 
 def _row(question: Question, choice: Choice) -> Way:
-    words = [word for word in choice.words if key_of(word) not in ("algorithm", "algorithm.period")]
-    words += _worker(question.baseline.gpus_per_node)
-    [way] = question.rows_with(words, [choice.method], [choice.period or 1])
+    request = Request.of([*choice.words, *_worker(question.baseline.gpus_per_node)])
+    [way] = question.rows_with(request.without("algorithm", "algorithm.period"), [choice.method], [choice.period or 1])
     rank = "" if choice.rank in (None, PowerSGD.rank) else f" rank={choice.rank}"
     overlap = f" overlap={choice.overlap}" if choice.overlap else ""
     is_default = choice.compression in (None, choosing.SPARSE)

@@ -14,7 +14,6 @@ from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.data import prepare
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.request import Request
-from distsgd.runner.request.typed import key_of
 from distsgd.runner.settings.schema import Composed, Config
 from distsgd.runner.training.proportions import modelled_layers
 from distsgd.runner.training.simulation import Simulation
@@ -29,9 +28,9 @@ class Own(NamedTuple):
     frozen_bytes: int = 0
 
 
-def measured(typed: Sequence[str], seconds: float | None = None, limit_s: float = LIMIT_S) -> Own:
+def measured(typed: Request, seconds: float | None = None, limit_s: float = LIMIT_S) -> Own:
     """Return the model's number of parameters, and the median seconds per gradient unless they are given."""
-    [(composed, _)] = compose(Request.of([*typed, "launcher=simulated"]))
+    [(composed, _)] = compose(typed.with_values({"launcher": "simulated"}))
     config = resolve(composed)
     simulation = Simulation(config, torch.device(config.device))
     assert simulation.replicas is not None
@@ -49,29 +48,30 @@ def measured(typed: Sequence[str], seconds: float | None = None, limit_s: float 
     return Own(problem.x0.numel(), seconds or statistics.median(times[1:]), config.device, frozen)  # after a warm-up
 
 
-def has_model(typed: Sequence[str]) -> bool:
-    return any(key_of(word) in ("model", "model._target_") for word in typed)
+def has_model(typed: Request) -> bool:
+    return bool({"model", "model._target_"} & {*typed.keys, *typed.flags})  # composing refuses a stray `model`
 
 
-def planned_shapes(typed: Sequence[str], config: Composed) -> list[list[int]]:
+def planned_shapes(typed: Request, config: Composed) -> list[list[int]]:
     """Return the layers that PowerSGD is timed with: those of the cost's network, of the model, or else of a GPT."""
     if config.cost.get("network"):
         return [[*layer.shape] for layer in modelled_layers(Config(config))]
     if has_model(typed):
-        return shapes_of([word for word in typed if not key_of(word).startswith("algorithm.")])
+        return shapes_of(typed.outside("algorithm"))
     return shapes_of_a_gpt(config.cost["message_bytes"] / 4)
 
 
-def as_network(shapes: Sequence[Sequence[int]]) -> str:
+def as_network(shapes: Sequence[Sequence[int]]) -> Request:
     """Return the setting that gives the clock these layers."""
-    return f"++cost.network={{_target_:distsgd.runner.training.proportions.of_shapes,shapes:{shapes}}}"
+    network = f"{{_target_:distsgd.runner.training.proportions.of_shapes,shapes:{shapes}}}"
+    return Request.of_values({"++cost.network": network})
 
 
-def shapes_of(typed: Sequence[str]) -> list[list[int]]:
+def shapes_of(typed: Request) -> list[list[int]]:
     """Return the shapes of the model's trainable parameters."""
-    config = Config(compose(Request.of([*typed]))[0][0])
-    if "model=pretrained" in typed:  # only resolving fetches it, and gives the dataset its tokenizer
-        config = resolve(compose(Request.of([*typed, "launcher=simulated"]))[0][0])
+    config = Config(compose(typed)[0][0])
+    if typed.get("model") == "pretrained":  # only resolving fetches it, and gives the dataset its tokenizer
+        config = resolve(compose(typed.with_values({"launcher": "simulated"}))[0][0])
     drop_unused_settings(config)
     tokenizing.prepare(config)
     return [[*each.shape] for each in make_model(config, prepare(config.dataset)).parameters() if each.requires_grad]

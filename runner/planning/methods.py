@@ -13,7 +13,7 @@ from distsgd.core.conf.options import options_of, read_option
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.request.compose import compose
-from distsgd.runner.request.request import Request
+from distsgd.runner.request.request import Request, Setting
 from distsgd.runner.settings import identity
 from distsgd.runner.settings.schema import Composed, Config
 
@@ -21,7 +21,7 @@ TIMES_ALONE = ("launcher=simulated", "problem=none", "batch_size=1", "steps=1200
 
 
 def on_cluster(
-    typed: Sequence[str],
+    typed: Request,
     chosen: Sequence[str] | None = None,
     left_out: Callable[[str, Config, ConfigError], None] = lambda name, config, why: None,
     longest: int | None = None,
@@ -34,33 +34,31 @@ def on_cluster(
         left_out: is called for each method that cannot run with these overrides.
         longest: the period to use if an override conflicts with a method's default period.
     """
-    own = [word for word in typed if _key(word).startswith("algorithm.")]
-    words = [*TIMES_ALONE, *(word for word in typed if word not in own)]
-    nodes = next((word.partition("=")[2] for word in reversed(words) if word.startswith("nodes=")), "4")
-    words.append(f"problem.train_samples={1000 * 8 * int(nodes)}")
-    [(base, _)] = compose(Request.of(words))
-    folders = Request.of([*typed]).option_folders()
+    own, shared = typed.under("algorithm"), Request.of(TIMES_ALONE) + typed.outside("algorithm")
+    shared = shared.with_values({"problem.train_samples": 1000 * 8 * int(typed.get("nodes", "4"))})
+    [(base, _)] = compose(shared)
+    folders = typed.option_folders()
     known = options_of("algorithm", folders)
-    accepted = {name: _setting_names(name, known, words, folders) for name in chosen or ()}
-    if any(_key(word) == "algorithm._target_" for word in own):
-        [(config, _)] = compose(Request.of([*words, *own]))
+    accepted = {name: _setting_names(name, known, shared, folders) for name in chosen or ()}
+    if "algorithm._target_" in own.keys:
+        [(config, _)] = compose(shared + own)
         yield identity.chosen(config, "algorithm"), resolve(config)
-        own = []
-    for word in own:
-        if not any(_setting(word) in settings for settings in accepted.values()):
-            hint = nearest(_setting(word), {key for settings in accepted.values() for key in settings} - {"_target_"})
-            raise ConfigError(_key(word), word.partition("=")[2], f"{' or '.join(accepted)} has no such setting", hint)
+        own = Request()
+    for each in own:
+        if not any(_name(each) in settings for settings in accepted.values()):
+            hint = nearest(_name(each), {key for settings in accepted.values() for key in settings} - {"_target_"})
+            raise ConfigError(each.key, each.value, f"{' or '.join(accepted)} has no such setting", hint)
     errors = []
     for name in chosen or known:
-        overrides = [word for word in own if _setting(word) in accepted[name]]
-        if overrides or name not in known:
-            [(config, _)] = compose(Request.of([*words, f"algorithm={name}", *overrides]))
+        overrides = Request(tuple(each for each in own if _name(each) in accepted[name]))
+        if overrides.settings or name not in known:
+            [(config, _)] = compose(shared.with_values({"algorithm": name}) + overrides)
         else:
             config = copy.deepcopy(base)
-            _choose(config, "algorithm", name, folders, {_key(word) for word in typed})
-        if overrides:
-            name += f" ({', '.join(word.lstrip('+').removeprefix('algorithm.') for word in overrides)})"
-            if longest and "period" in config.algorithm and "algorithm.period" not in map(_key, overrides):
+            _choose(config, "algorithm", name, folders, typed.keys)
+        if shown := [f"{each.key.removeprefix('algorithm.')}={each.value}" for each in overrides]:
+            name += f" ({', '.join(shown)})"
+            if longest and "period" in config.algorithm and "algorithm.period" not in overrides.keys:
                 _mend_period(config, longest)
         try:
             yield name, resolve(config)
@@ -71,9 +69,9 @@ def on_cluster(
         raise errors[0]
 
 
-def _setting_names(name: str, known: Sequence[str], words: Sequence[str], folders: Sequence[Path]) -> set[str]:
+def _setting_names(name: str, known: Sequence[str], shared: Request, folders: Sequence[Path]) -> set[str]:
     if ":" in name:  # module:Class
-        [(config, _)] = compose(Request.of([*words, f"algorithm={name}"]))
+        [(config, _)] = compose(shared.with_values({"algorithm": name}))
         return {*config.algorithm, *parameters_of(locate(config.algorithm["_target_"], "algorithm"))}
     require(name in known, "--methods", name, "there is no such method", nearest(name, known))
     return set(read_option("algorithm", name, folders)[0])
@@ -86,12 +84,8 @@ def _mend_period(config: Composed, period: int) -> None:
         config.algorithm["period"] = period
 
 
-def _setting(word: str) -> str:
-    return _key(word).split(".")[1]
-
-
-def _key(word: str) -> str:
-    return word.partition("=")[0].lstrip("+")
+def _name(setting: Setting) -> str:
+    return setting.key.split(".")[1]
 
 
 def _choose(config: Composed, group: str, option: str, folders: Sequence[Path], typed: Collection[str]) -> None:

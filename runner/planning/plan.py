@@ -22,6 +22,7 @@ from distsgd.runner.planning.jobs import job_of
 from distsgd.runner.planning.methods import on_cluster
 from distsgd.runner.planning.surviving import Hazard, Outlook, better, restarting
 from distsgd.runner.report.formats import Cell, Column, Table
+from distsgd.runner.request.request import Request
 from distsgd.runner.settings.schema import Config
 
 if TYPE_CHECKING:
@@ -104,7 +105,7 @@ class Way:
 
 
 def ways(
-    typed: Sequence[str],
+    typed: Request,
     chosen: Sequence[str] | None,
     intervals: Sequence[int],
     left_out: dict[str, list[str]] | None = None,

@@ -11,7 +11,7 @@ from distsgd.runner.planning.measuring import as_network
 from distsgd.runner.planning.methods import on_cluster
 from distsgd.runner.planning.plan import ACCUMULATION, BASELINE, TARGET, Way, ways
 from distsgd.runner.planning.surviving import Hazard, better, restarting
-from distsgd.runner.request.typed import key_of
+from distsgd.runner.request.request import Request
 from distsgd.runner.settings.schema import Config
 
 PERIODIC = ("local_sgd", "diloco", "streaming_diloco")
@@ -23,16 +23,12 @@ COMPRESSED = {"int8": (BASELINE,), "power_sgd": (BASELINE,), "int4": PERIODIC}
 class Question:
     """What the user has asked of a plan."""
 
-    typed: Sequence[str]
+    typed: Request
     intervals: Sequence[int]
     hazard: Hazard | None = None
     gpu_bytes: float | None = None
     shapes: Sequence[Sequence[int]] = ()  # of the layers, for PowerSGD
     left_out: dict[str, list[str]] = field(default_factory=dict)
-
-    @property
-    def has_compression(self) -> bool:
-        return any(key_of(word).partition(".")[0] == "compression" for word in self.typed)
 
     @cached_property
     def baseline(self) -> Config:
@@ -60,15 +56,15 @@ class Question:
             self.left_out.clear()
         return sorted(map(_shortest_busy, kinds.values()), key=lambda way: way.step_s)
 
-    def rows_with(self, words: Sequence[str], methods: Sequence[str], intervals: Sequence[int]) -> list[Way]:
+    def rows_with(self, more: Request, methods: Sequence[str], intervals: Sequence[int]) -> list[Way]:
         """Time built-in methods with further settings."""
-        if "compression=power_sgd" in words and not self.baseline.cost.get("network"):
-            words = [*words, as_network(self.shapes)]
-        return ways([*self._built_in, *words], methods, intervals, None, self.hazard, self.gpu_bytes)
+        if more.get("compression") == "power_sgd" and not self.baseline.cost.get("network"):
+            more += as_network(self.shapes)
+        return ways(self._built_in + more, methods, intervals, None, self.hazard, self.gpu_bytes)
 
     def _compressed(self) -> Iterator[Way]:
-        for name, methods in () if self.has_compression else COMPRESSED.items():
-            for way in self.rows_with([f"compression={name}"], methods, self.intervals):
+        for name, methods in () if self.typed.has_under("compression") else COMPRESSED.items():
+            for way in self.rows_with(Request.of_values({"compression": name}), methods, self.intervals):
                 yield replace(way, variant=name)
 
     def _accumulating(self) -> Iterator[Way]:
@@ -84,9 +80,9 @@ class Question:
             yield way
 
     @property
-    def _built_in(self) -> list[str]:
+    def _built_in(self) -> Request:
         """The settings without those of the user's methods and topology."""
-        return [word for word in self.typed if not key_of(word).startswith(("algorithm.", "topology"))]
+        return self.typed.outside("algorithm", "topology")
 
 
 def _shortest_busy(rows: Sequence[Way]) -> Way:

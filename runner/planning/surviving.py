@@ -79,10 +79,14 @@ class Outlook(NamedTuple):
     survives: bool = False
 
     @property
-    def setting(self) -> str:
+    def values(self) -> dict[str, object]:
         """The strategy as settings for run-experiment."""
-        words = ["failures.collective=continue"] if self.survives else []
-        return " ".join([*words, f"checkpoint_every={self.checkpoint_every}"] if self.checkpoint_every else words)
+        values = {"failures.collective": self.survives and "continue", "checkpoint_every": self.checkpoint_every}
+        return {key: value for key, value in values.items() if value}
+
+    @property
+    def setting(self) -> str:
+        return " ".join(f"{key}={value}" for key, value in self.values.items())
 
 
 def restarting(job: Job, hazard: Hazard, every: int | None = None) -> Outlook:

@@ -80,7 +80,7 @@ class Answer:
         alone, nodes = self.race.alone, self.task.config.nodes
         if self.winner != alone:
             others = [self._against(self.winner, each) for each in (alone, self.plain) if each and each != self.winner]
-            is_given = self.task.has_typed("optimizer") or self.task.pretrained_optimizer
+            is_given = self.task.typed.has_under("optimizer") or self.task.pretrained_optimizer
             optimizer = "" if is_given else f" with optimizer={self.winner.optimizer}"
             return f"Use {self.winner.title}{optimizer}: it is {' and '.join(others)}."
         if best := next(iter(self.eligible), None):

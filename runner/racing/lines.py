@@ -10,28 +10,29 @@ from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.racing.ladder import Point
 from distsgd.runner.request.compose import compose_all
 from distsgd.runner.request.request import Request
-from distsgd.runner.request.typed import key_of
+
+RACE = Request.of(["experiment=race"])
 
 
 class Line(NamedTuple):
     """One run of a race: the user's settings, and the race's own."""
 
-    typed: list[str]
+    typed: Request
     settings: dict[str, Any]
 
     @property
-    def words(self) -> list[str]:
+    def request(self) -> Request:
         """A user's own file for `cost` may lack a key, so those are added if need be."""
-        own = [f"{'++' * key.startswith('cost.')}{key}={as_typed(value)}" for key, value in self.settings.items()]
-        return ["experiment=race", *(word for word in self.typed if key_of(word) not in self.settings), *own]
+        own = {"++" * key.startswith("cost.") + key: as_typed(value) for key, value in self.settings.items()}
+        return RACE + self.typed.with_values(own)
 
 
 def resolved(lines: Sequence[Line]) -> list[PlannedRun]:
     """Return the runs of these lines. A rate that is `tune` is provisional."""
     resolver, cells = Resolver(), []
-    for [(config, words)] in compose_all([Request.of(line.words) for line in lines]):
+    for [(config, settings)] in compose_all([line.request for line in lines]):
         make_provisional(config)
-        cells.append(PlannedRun(resolver(config), words))
+        cells.append(PlannedRun(resolver(config), settings))
     return cells
 
 

@@ -2,8 +2,6 @@
 
 import json
 import math
-import re
-from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import NamedTuple
@@ -24,17 +22,16 @@ from distsgd.runner.planning.clock import accumulating
 from distsgd.runner.planning.facts import facts_of
 from distsgd.runner.planning.measuring import planned_shapes
 from distsgd.runner.racing.candidates import ALONE, Candidate
-from distsgd.runner.racing.lines import Line
+from distsgd.runner.racing.lines import RACE, Line
 from distsgd.runner.request.compose import compose
-from distsgd.runner.request.request import Request
-from distsgd.runner.request.typed import key_of
+from distsgd.runner.request.request import Request, Setting
 from distsgd.runner.settings.config import TUNE
 from distsgd.runner.settings.schema import Composed, Config, Node
 
 SMALL = 100_000  # a model with at most this many parameters is raced itself
-STAND_INS = {
-    True: "model=gpt model.layers=1 model.heads=2 model.width=32 +model.init_std=0.1",
-    False: "model=mlp model.hidden=[32]",
+STAND_INS: dict[bool, dict[str, object]] = {
+    True: {"model": "gpt", "model.layers": 1, "model.heads": 2, "model.width": 32, "+model.init_std": 0.1},
+    False: {"model": "mlp", "model.hidden": [32]},
 }
 BATCH, CONTEXT = {True: 4, False: 16}, 32  # a stand-in's limits, for text and for images
 EVALUATED = {True: 400, False: 2000}  # held-out samples
@@ -49,18 +46,14 @@ ONLY_REAL = (
 )
 
 
-def without(words: Sequence[str], *keys: str) -> list[str]:
-    """Leave out the settings of these keys, and of all keys below them."""
-    return [word for word in words if not any(re.match(rf"\+*{re.escape(key)}[.=]", word) for key in keys)]
-
-
-def overridden(words: Sequence[str], new: Sequence[str]) -> list[str]:
-    return [*without(words, *map(key_of, new)), *new]
-
-
-def composed(words: Sequence[str]) -> Composed:
-    [(config, _)] = compose(Request.of(["experiment=race", *words]))
+def composed(request: Request) -> Composed:
+    [(config, _)] = compose(RACE + request)
     return config
+
+
+def on_one_gpu(request: Request) -> Request:
+    """Return the settings with which the user's model is built and timed here."""
+    return request.outside(*ONLY_REAL).with_values({"gpus_per_node": 1})
 
 
 class RealRun(NamedTuple):
@@ -72,14 +65,19 @@ class RealRun(NamedTuple):
 
 @dataclass(frozen=True)
 class Task:
-    typed: list[str]  # the user's settings, with the cluster and the cost
-    raced: list[str]  # the settings that all runs of the race share
+    given: Request  # the user's settings, with the cluster
+    cost: Request  # from the command's options, or measured
+    raced: Request  # the settings that all runs of the race share
     config: Config  # of `raced`
     parameters: int  # of the raced model
     is_replaced: bool  # the raced model is not the one that the user named
     pretrained_optimizer: Node | None = field(default=None, kw_only=True)  # of the real run, if that fine-tunes
     # in its training data, which has the model's own tokens
     pretrained_samples: int | None = field(default=None, kw_only=True)
+
+    @property
+    def typed(self) -> Request:
+        return self.given + self.cost
 
     @property
     def is_text(self) -> bool:
@@ -105,25 +103,22 @@ class Task:
 
     @cached_property
     def _shapes(self) -> list[list[int]]:
-        return planned_shapes([*without(self.typed, *ONLY_REAL), "gpus_per_node=1"], composed(self.typed))
-
-    def has_typed(self, *keys: str) -> bool:
-        return without(self.typed, *keys) != self.typed
+        return planned_shapes(on_one_gpu(self.typed), composed(self.typed))
 
     @cached_property
     def optimizers(self) -> list[Candidate]:
         """One machine with each optimizer to try."""
         names = ["adamw_matrices"] if self.is_text else ["sgd", "adamw_matrices"]
         names += ["muon"] if self.is_text and hasattr(torch.optim, "Muon") else []
-        names = [str(self.config.choices["optimizer"])] if self.has_typed("optimizer") else names
-        if self.pretrained_optimizer and "optimizer" not in map(key_of, self.raced):
+        names = [str(self.config.choices["optimizer"])] if self.typed.has_under("optimizer") else names
+        if self.pretrained_optimizer and "optimizer" not in self.raced.keys:
             names = ["adamw_matrices"]  # the same kind, with a rate for training from scratch
         return [Candidate(Choice(ALONE), name) for name in names]
 
     def entrant(self, choice: Choice, alone: Candidate) -> Candidate:
         """Give a method one machine's optimizer, unless its own is a part of it, as Muon is of MuLoCo."""
         candidate = Candidate(choice, alone.optimizer)
-        own = str(composed([*self.raced, f"algorithm={candidate.algorithm.method}"]).choices["optimizer"])
+        own = str(composed(self.raced.with_values({"algorithm": candidate.algorithm.method})).choices["optimizer"])
         is_usual = own in USUAL_OPTIMIZERS or own.removeprefix("inner_") == alone.optimizer
         return candidate if is_usual else Candidate(choice, own)
 
@@ -136,7 +131,7 @@ class Task:
         batch = real.batch_size or max(1, int(min(32, samples // (8 * ranks))))
         seen = real.tokens / real.dataset.get("length", 1) if real.tokens else real.epochs * samples
         steps = real.steps or max(1, round(seen / (batch * ranks)))
-        steps = steps if self.has_typed("steps", "epochs", "tokens") else min(steps, LONGEST_GUESS)
+        steps = steps if self.typed.has_under("steps", "epochs", "tokens") else min(steps, LONGEST_GUESS)
         return RealRun(batch, batch * longer / raced.batch_size, samples, steps)
 
     @cached_property
@@ -170,7 +165,7 @@ class Task:
         """Return one run of so many gradients per machine. A candidate without a rate gets a search."""
         typed, settings, cost = self.raced, candidate.settings, make.cost(self.config)
         if candidate.is_alone:  # these settings may come from a cluster file
-            typed = alone(Request.of(typed)).words
+            typed = alone(typed)
             settings |= {"cluster.links": [], "cluster.regions": None}
             settings |= {"cluster.compute.slow": None, "cluster.compute.sleep_ranks": []}
         if candidate.choice.compression == "power_sgd" and self.is_stand_in:
@@ -187,51 +182,41 @@ class Task:
         return Line(typed, settings | {"seed": seed})
 
 
-def make_task(typed: list[str], only_raced: Sequence[str] = ()) -> Task:
+def make_task(given: Request, cost: Request, only_raced: Request) -> Task:
     """Choose what to race. `only_raced` overrides that choice."""
-    words = [*without(typed, *ONLY_REAL), "cost.network=null"]  # so a compression sends the same share of both models
-    pretrained_optimizer = pretrained_samples = None
-    if "model=pretrained" in words:
-        real = resolve(composed([*_only_optimizer(typed), *without(words, "optimizer")]))
-        pretrained_optimizer, pretrained_samples = real.optimizer, prepare(real.dataset).train_size
-        words = [word for word in without(words, "model") if word != "optimizer=fine_tuning"]
+    raced = (given + cost).outside(*ONLY_REAL)
+    raced += Request.of(["cost.network=null"])  # so a compression sends the same share of both models
+    optimizer = samples = None
+    if raced.get("model") == "pretrained":
+        real = resolve(composed(given.under("optimizer") + raced.outside("optimizer")))
+        optimizer, samples = real.optimizer, prepare(real.dataset).train_size
+        raced = raced.outside("model").keeping(lambda each: each != Setting("optimizer", "fine_tuning"))
         if real.dataset.get("format") == "chat":  # a stand-in cannot read chats as bytes
-            chats = [f"dataset.{key}={json.dumps(real.dataset[key])}" for key in ("tokenizer", "format", "length")]
-            words = overridden(words, chats)
-    given = Config(composed(words))
-    drop_unused_settings(given)
-    tokenizing.prepare(given)
-    dataset = prepare(given.dataset)
+            chats = {f"dataset.{key}": json.dumps(real.dataset[key]) for key in ("tokenizer", "format", "length")}
+            raced = raced.with_values(chats)
+    own = Config(composed(raced))
+    drop_unused_settings(own)
+    tokenizing.prepare(own)
+    dataset = prepare(own.dataset)
     is_text = getattr(dataset, "judged_by", None) == "loss"
-    if is_replaced := without(words, "model") == words or _size(make_model(given, dataset)) > SMALL:
-        small = [*STAND_INS[is_text].split(), f"batch_size={min(given.batch_size or 32, BATCH[is_text])}"]
-        if given.dataset.get("format") == "chat":
-            small.append(f"dataset.tokenizer={json.dumps(given.dataset['tokenizer'])}")
-        elif "length" in given.dataset:
-            small.append(f"dataset.length={min(given.dataset['length'], CONTEXT)}")
-        loss = [word for word in words if word not in without(words, "problem.loss")]
-        words = overridden([*without(words, "problem"), *loss], small)
-    if "evaluated_samples" in given.dataset:
-        words = [f"dataset.evaluated_samples={EVALUATED[is_text]}", *words]
-    elif "test_samples" in given.dataset and dataset.test_size > EVALUATED[is_text]:
-        words = [f"dataset.test_samples={EVALUATED[is_text]}", *words]
-    words = overridden(words, only_raced)
-    config = resolve(composed(words))
-    words = overridden(words, [f"batch_size={config.batch_size}"])  # its default depends on the number of machines
+    if is_replaced := not raced.has_under("model") or _size(make_model(own, dataset)) > SMALL:
+        small = STAND_INS[is_text] | {"batch_size": min(own.batch_size or 32, BATCH[is_text])}
+        if own.dataset.get("format") == "chat":
+            small["dataset.tokenizer"] = json.dumps(own.dataset["tokenizer"])
+        elif "length" in own.dataset:
+            small["dataset.length"] = min(own.dataset["length"], CONTEXT)
+        raced = (raced.outside("model", "problem") + raced.under("problem.loss")).with_values(small)
+    if "evaluated_samples" in own.dataset:
+        raced = Request.of_values({"dataset.evaluated_samples": EVALUATED[is_text]}) + raced
+    elif "test_samples" in own.dataset and dataset.test_size > EVALUATED[is_text]:
+        raced = Request.of_values({"dataset.test_samples": EVALUATED[is_text]}) + raced
+    raced = raced.outside(*only_raced.keys) + only_raced
+    config = resolve(composed(raced))
+    raced = raced.with_values({"batch_size": config.batch_size})  # its default depends on the number of machines
     parameters = _parameters(make_model(config, prepare(config.dataset)))
     return Task(
-        typed,
-        words,
-        config,
-        parameters,
-        is_replaced,
-        pretrained_optimizer=pretrained_optimizer,
-        pretrained_samples=pretrained_samples,
+        given, cost, raced, config, parameters, is_replaced, pretrained_optimizer=optimizer, pretrained_samples=samples
     )
-
-
-def _only_optimizer(words: Sequence[str]) -> list[str]:
-    return [word for word in words if not without([word], "optimizer")]
 
 
 def _size(model: torch.nn.Module) -> int:

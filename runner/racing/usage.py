@@ -6,11 +6,12 @@ from dataclasses import replace
 
 from distsgd.runner.cluster import make
 from distsgd.runner.configuration.resolve import resolve
-from distsgd.runner.planning.calibrated import adds_only_clusters
+from distsgd.runner.planning.calibrated import without_cluster_folders
 from distsgd.runner.planning.clock import accumulating
 from distsgd.runner.planning.surviving import Outlook
 from distsgd.runner.racing.candidates import Candidate
-from distsgd.runner.racing.task import ONLY_SIMULATED, Task, composed, overridden, without
+from distsgd.runner.racing.task import ONLY_SIMULATED, Task, composed
+from distsgd.runner.request.request import Request
 from distsgd.runner.settings.config import scaled_lr
 from distsgd.runner.settings.schema import Config, Node
 
@@ -19,37 +20,43 @@ GPTS = {"gpt": 1e6, "gpt_10m": 1e7, "gpt_30m": 3e7, "gpt2_small": 1.2e8, "diloco
 
 def command(task: Task, winner: Candidate, steps: float | None, outlook: Outlook | None = None) -> str:
     """`steps` is the length in gradients per machine. A length that the user has typed wins."""
-    is_modelled = bool({"launcher=simulated", "launcher=emulated"} & {*task.typed})
-    words = without(task.typed, *(() if is_modelled else ONLY_SIMULATED))
-    words = [word for word in words if is_modelled or not adds_only_clusters(word)]
-    words = [*winner.algorithm.words, *(overridden(words, ["nodes=1"]) if winner.is_alone else words)]
-    if "launcher=emulated" in words and task.config.cluster["reduction"] == "nccl":
-        words = overridden(words, ["cluster.reduction=gloo"])  # emulated hosts cannot use NCCL
-    if "gpus_per_node=1" not in words and ":" not in winner.choice.method:
-        words.append("algorithm.worker=node")
-    if task.is_text and not task.has_typed("model"):
-        words.append(
-            f"model={min(GPTS, key=lambda name: abs(math.log(GPTS[name] / task.parameters / task.shrinkage)))}"
-        )
+    words = (word for part in _real_run(task, winner, steps, outlook) for word in part.words)
+    return shlex.join(["run-experiment", *dict.fromkeys(words)])
+
+
+def _real_run(task: Task, winner: Candidate, steps: float | None, outlook: Outlook | None) -> list[Request]:
+    """Return the real run's settings in their printed order: the method, the user's own, and those added."""
+    typed, launcher = task.typed, task.typed.get("launcher")
+    is_modelled = launcher in ("simulated", "emulated")
+    added: dict[str, object] = {"nodes": 1} if winner.is_alone else {}
+    if launcher == "emulated" and task.config.cluster["reduction"] == "nccl":
+        added["cluster.reduction"] = "gloo"  # emulated hosts cannot use NCCL
+    if typed.get("gpus_per_node") != "1" and ":" not in winner.choice.method:
+        added["algorithm.worker"] = "node"
+    if task.is_text and not typed.has_under("model"):
+        added["model"] = min(GPTS, key=lambda name: abs(math.log(GPTS[name] / task.parameters / task.shrinkage)))
     if not task.pretrained_optimizer:
-        words.append(f"optimizer={winner.optimizer}")
-    if not task.is_stand_in:
-        rate = [f"optimizer.lr={winner.lr:.6g}"] if winner.lr else []
-        words = overridden(words, [*rate, f"batch_size={task.config.batch_size}"])
-    if (parts := winner.parts) > 1:
-        real = composed(task.typed)
-        larger = [f"batch_size={parts * _batch_size(task)}", f"problem.accumulate={parts * real.problem.accumulate}"]
-        larger += [f"steps={length(winner, real.steps)}"] if real.steps else []
+        added["optimizer"] = winner.optimizer
+    if not task.is_stand_in and winner.lr:
+        added["optimizer.lr"] = f"{winner.lr:.6g}"
+    if (parts := winner.parts) > 1 or not task.is_stand_in:
+        added["batch_size"] = parts * _batch_size(task)
+    if parts > 1:
+        real = composed(typed)
+        added["problem.accumulate"] = parts * real.problem.accumulate
+        added |= {"steps": length(winner, real.steps)} if real.steps else {}
         if is_modelled:
             cost = accumulating(make.cost(task.config), task.gradient_s, parts)
-            larger += [f"++cost.{key}={value}" for key, value in cost.items()]
-        words = overridden(words, larger)
+            added |= {f"++cost.{key}": value for key, value in cost.items()}
     if outlook:
-        usable = outlook._replace(checkpoint_every=None) if "launcher=simulated" in words else outlook  # it saves none
-        words = overridden(words, usable.setting.split())
-    if steps and not task.has_typed("steps", "epochs", "tokens"):
-        words.append(f"steps={length(winner, steps, outlook)}")
-    return shlex.join(["run-experiment", *dict.fromkeys(words)])
+        usable = outlook._replace(checkpoint_every=None) if launcher == "simulated" else outlook  # it saves none
+        added |= usable.values
+    if steps and not typed.has_under("steps", "epochs", "tokens"):
+        added["steps"] = length(winner, steps, outlook)
+    own = [task.given, task.cost] if is_modelled else [without_cluster_folders(task.given.outside(*ONLY_SIMULATED))]
+    settings = Request.of_values(added)
+    replaced = settings.keys - {"optimizer"}  # a typed optimizer keeps its place
+    return [Request.of(winner.algorithm.words), *(each.without(*replaced) for each in own), settings]
 
 
 def length(winner: Candidate, steps: float, outlook: Outlook | None = None) -> int:
@@ -61,7 +68,7 @@ def optimizer_of(task: Task, winner: Candidate) -> Node:
     """Return the optimizer of the printed command, with its learning rate."""
     if task.pretrained_optimizer:
         return task.pretrained_optimizer
-    config = Config(composed(shlex.split(command(task, winner, None))[1:]))
+    config = Config(composed(sum(_real_run(task, winner, None, None), Request())))
     config |= {"batch_size": winner.parts * _batch_size(task), "gpus_per_node": config.gpus_per_node or 1}
     return config.optimizer | {"lr": float(f"{scaled_lr(config):.6g}")}
 
@@ -73,9 +80,9 @@ def _batch_size(task: Task) -> int:
 def own_loop(task: Task, winner: Candidate, outlook: Outlook | None = None) -> str | None:
     """Return None if the winner cannot run in a user's loop."""
     choice = winner.algorithm
-    if winner.is_alone or resolve(composed([*task.raced, *choice.words])).servers:
+    if winner.is_alone or resolve(composed(task.raced + Request.of(choice.words))).servers:
         return None
     call = replace(choice, offload=choice.offload or composed(task.typed).offload).call
-    more = "" if "gpus_per_node=1" in task.typed else ', worker="node"'
+    more = "" if task.typed.get("gpus_per_node") == "1" else ', worker="node"'
     more += ", elastic=True" if outlook and outlook.survives else ""
     return f"optimizer = distsgd.{call.removesuffix(')')}{more})"

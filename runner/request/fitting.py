@@ -16,7 +16,7 @@ from distsgd.runner.configuration.tuning import make_provisional
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.request.own_code import with_targets
-from distsgd.runner.request.typed import key_of
+from distsgd.runner.request.request import Setting
 from distsgd.runner.settings.config import has, select
 from distsgd.runner.settings.identity import chosen, ledger_entry
 from distsgd.runner.settings.schema import Composed, Config, Node
@@ -41,10 +41,10 @@ class Misfit:
 def fitted(cells: Sequence[Words], misfits_of: Callable[[Words], Mapping[str, Misfit]]) -> list[Words]:
     """Return the words of each different cell."""
     pairs = [(words, misfits_of(words)) for words in cells]
-    used = {key_of(word) for words, misfits in pairs for word in words if word not in misfits}
+    used = {Setting.of(word).key for words, misfits in pairs for word in words if word not in misfits}
 
     def fit(word: str, misfit: Misfit | None) -> Words:
-        if misfit is None or key_of(word) not in used:
+        if misfit is None or Setting.of(word).key not in used:
             return (word,)
         if not misfit.instead:
             note(misfit.reason)
@@ -56,10 +56,10 @@ def fitted(cells: Sequence[Words], misfits_of: Callable[[Words], Mapping[str, Mi
 
 def foreign_settings(words: Words, options: Node, choices: Mapping[str, str | None]) -> dict[str, Misfit]:
     """Return the settings that a cell's options lack. `options` are their merged files, without the typed values."""
-    typed = {key_of(word): word.partition("=")[2] for word in with_targets(words)}
+    typed = {each.key: each.value for each in map(Setting.of, with_targets(words))}
     misfits = {}
     for word in words:
-        key = key_of(word)
+        key = Setting.of(word).key
         group, _, name = key.partition(".")
         if group not in choices or not name or name.endswith("_target_"):
             continue
@@ -93,7 +93,7 @@ def _takes(target: str, key: str, options: Node) -> bool:
 
 
 def is_about_graph(word: str) -> bool:
-    return key_of(word).partition(".")[0] == "topology"
+    return Setting.of(word).group == "topology"
 
 
 def needless_graph(words: Words, compose: Callable[[Words], Composed]) -> dict[str, Misfit]:

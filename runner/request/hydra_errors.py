@@ -14,7 +14,8 @@ from omegaconf import DictConfig, OmegaConf, errors
 from distsgd.core.conf import letters
 from distsgd.core.conf.build import misplaced, nearest
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.request.typed import TOP, built_in_options, key_of, refusal
+from distsgd.runner.request.request import Setting
+from distsgd.runner.request.typed import TOP, built_in_options, refusal
 from distsgd.runner.settings.config import conf_dir
 from distsgd.runner.settings.identity import VIRTUAL_GROUPS
 from distsgd.runner.settings.schema import EvaluationSchema, RecordingSchema, Schema
@@ -105,7 +106,7 @@ def _by_text(text: str, words: list[str]) -> ConfigError:
     if sweep := re.match("(?:Ambiguous value for argument|Sweep parameters) '(.*)'", text):
         return refusal(sweep[1], "several values are a sweep, which needs -m", "add -m, or write key=[a,b]")
     if text.startswith("Config group override"):
-        word = next((word for word in words if (conf_dir() / key_of(word)).is_dir()), "a group")
+        word = next((word for word in words if (conf_dir() / Setting.of(word).key).is_dir()), "a group")
         return refusal(word, "must be the name of an option", "--help lists them")
     if "@experiment." in text:  # without the @package line, Hydra looks for a preset's defaults below experiment
         return refusal(_typed("experiment", words), NOT_A_PRESET)
@@ -195,7 +196,7 @@ def _nesting_hint(group: str, key: str) -> str:
 
 def _typed(key: str, words: list[str]) -> str:
     """Return the key=value that the user typed, or just the key."""
-    return next((word for word in words if key_of(word) == key), key)
+    return next((word for word in words if Setting.of(word).key == key), key)
 
 
 def _first_line(error: BaseException) -> str:

@@ -54,6 +54,10 @@ class Setting(NamedTuple):
         """
         return f"{self.key.removesuffix('._target_')}={self.value}"
 
+    def is_under(self, *keys: str) -> bool:
+        """Return whether this sets one of the keys, or a key below one: model.width is under model."""
+        return any(self.key == key or self.key.startswith(f"{key}.") for key in keys)
+
     def refusal(self, problem: str, remedy: str = "") -> ConfigError:
         return ConfigError(self.prefix + self.key, self.value, problem, remedy)
 
@@ -100,6 +104,11 @@ class Request:
                 flags.insert(0, word)
         return cls(tuple(settings), tuple(folders), tuple(flags), is_sweep)
 
+    @classmethod
+    def of_values(cls, values: Mapping[str, object]) -> Self:
+        """Make a request of these settings. A key may have a prefix."""
+        return cls(tuple(Setting.of(f"{key}={value}") for key, value in values.items()))
+
     @property
     def words(self) -> list[str]:
         """The words that `of` reads."""
@@ -128,9 +137,20 @@ class Request:
     def get(self, key: str, default: str = "") -> str:
         return next((each.value for each in reversed(self.settings) if each.key == key), default)
 
+    def has_under(self, *keys: str) -> bool:
+        return any(each.is_under(*keys) for each in self)
+
+    def under(self, *keys: str) -> "Request":
+        """Return the settings under these keys, without folders and flags."""
+        return Request(tuple(each for each in self if each.is_under(*keys)))
+
+    def outside(self, *keys: str) -> Self:
+        """Leave out the settings under these keys."""
+        return self.keeping(lambda each: not each.is_under(*keys))
+
     def with_values(self, values: Mapping[str, object]) -> Self:
         """Replace or add settings, which come last. A key may have a prefix."""
-        added = Request(tuple(Setting.of(f"{key}={value}") for key, value in values.items()))
+        added = Request.of_values(values)
         return self.without(*added.keys) + added
 
     def with_defaults(self, values: Mapping[str, object]) -> Self:

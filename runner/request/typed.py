@@ -11,7 +11,7 @@ from distsgd.core.conf.yaml_files import IN_A_FOLDER, read_yaml
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.request import hydra_keys
 from distsgd.runner.request.own_code import with_targets
-from distsgd.runner.request.request import FLAGS_WITH_VALUE, Request
+from distsgd.runner.request.request import FLAGS_WITH_VALUE, Request, Setting
 from distsgd.runner.settings.config import conf_dir
 from distsgd.runner.settings.schema import Node, Schema
 
@@ -31,10 +31,6 @@ STRUCTURED = re.compile(rf"""[\[{{'"]|({FUNCTIONS})\(|.*(,|\$\{{|\\)|.*\s[\w.]+=
 """Matches values that must not be quoted: a list, quotes, choice(...), a sweep, an interpolation, another setting."""
 PLAIN = re.compile(r"[\w\-/+.$%*@?|: \t]*", re.ASCII)
 CURLY_QUOTES = re.compile("(^|=)(?:[“”„](.*)[“”]|[‘’‚](.*)[‘’])$", re.DOTALL)
-
-
-def key_of(word: str) -> str:
-    return word.lstrip("+").partition("=")[0]
 
 
 def refusal(word: str, problem: str, remedy: str = "") -> ConfigError:
@@ -69,7 +65,7 @@ def settings(arguments: Sequence[str]) -> list[str]:
             words += [word, rest.pop() if rest and rest[-1] in known else known[0]]
         elif word in FLAGS_WITH_VALUE and rest:
             words += [word, rest.pop()]
-        elif word in FLAGS or key_of(word) in FLAGS_WITH_VALUE:
+        elif word in FLAGS or Setting.of(word).key in FLAGS_WITH_VALUE:
             words.append(word)
         elif not (found := SETTING.fullmatch(word)):
             require(word[:1] != "-", word, ..., "there is no such flag", "type settings as nodes=4; --help lists them")

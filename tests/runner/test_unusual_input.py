@@ -13,7 +13,7 @@ from typer.testing import CliRunner
 
 from distsgd.runner.cluster.compute import read_trace
 from distsgd.runner.commands.options import Format, prose
-from distsgd.runner.commands.plan import cluster_overrides
+from distsgd.runner.commands.plan import request_of, with_cluster
 from distsgd.runner.data.documents import documents
 from distsgd.runner.errors import DataError
 from distsgd.runner.experiments import app
@@ -112,7 +112,8 @@ def test_limits_hold_under_every_spelling(typed, subject, fact):
 
 @pytest.mark.parametrize("typed", ["nodes=16", "+nodes=16", "nodes:16", "nodes = 16"])
 def test_typed_nodes_replace_the_default(typed):
-    assert [word for word in cluster_overrides(typed.split(), 8, None, None) if "nodes=" in word] == ["nodes=16"]
+    request = with_cluster(request_of(typed.split()), 8, None, None)
+    assert [word for word in request.words if "nodes=" in word] == ["nodes=16"]
 
 
 @pytest.mark.parametrize("name", ["a.jsonl", "a.json"])

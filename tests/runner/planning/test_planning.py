@@ -39,12 +39,12 @@ SYNC_S = 1.5 * 0.96  # each of 4 workers sends 3/4 of 120 MB twice, at 1 Gbit/s
 
 @cache
 def asked(method, interval=None, *typed):
-    [(_, config)] = on_cluster([*CLUSTER, *typed], [method])
+    [(_, config)] = on_cluster(Request.of([*CLUSTER, *typed]), [method])
     return Asked(config, interval)
 
 
 def test_methods_have_the_settings_of_a_command_line():
-    mine = dict(on_cluster(CLUSTER))
+    mine = dict(on_cluster(Request.of(CLUSTER)))
     assert {*mine} >= {"allreduce", "sgp", "diloco", "choco", "easgd"}
     names = ("choco", "slowmo_sgp", "muloco", "k_avg", "decoupled_momentum", "downpour", "two_then_one_peer_sgp")
     assert {*names} <= {path.stem for path in (conf_dir() / "algorithm").glob("*.yaml")}
@@ -102,7 +102,7 @@ def test_compressed_means_whose_steps_never_repeat_are_soon_timed(monkeypatch):
 @pytest.mark.slow
 def test_methods_that_cannot_have_a_compression_are_named():
     left_out = {}
-    found = ways([*CLUSTER, "compression=int8"], None, [1, 100], left_out)
+    found = ways(Request.of([*CLUSTER, "compression=int8"]), None, [1, 100], left_out)
     assert {"sgp", "async_sgd", "sparta"} <= {*left_out["compression=int8"]}
     assert "slowmo_sgp" not in left_out["compression=int8"]  # combined methods are skipped by default
     assert [name for name in left_out["--intervals 1"] if f"algorithm/{name}" in ledger()] == ["streaming_diloco"]
@@ -114,26 +114,26 @@ def test_methods_that_cannot_have_a_compression_are_named():
 
 def test_a_setting_is_for_the_methods_that_have_it():
     left_out = {}
-    found = ways([*CLUSTER, "algorithm.overlap=20"], ["diloco", "streaming_diloco"], [10, 100], left_out)
+    found = ways(Request.of([*CLUSTER, "algorithm.overlap=20"]), ["diloco", "streaming_diloco"], [10, 100], left_out)
     named = {(name, way.interval): way for way in found for name in way.names}
     assert {*named} == {("diloco", 10), ("diloco", 100), ("streaming_diloco (overlap=20)", 100)}
     hidden = named["streaming_diloco (overlap=20)", 100]
     assert hidden.asked.step_s() == pytest.approx(0.1)  # each of two 0.72 s all-reduces overlaps 20 steps
     assert left_out == {"--intervals 10": ["streaming_diloco (overlap=20)"]}
-    [way] = ways([*CLUSTER, "algorithm.period=50"], ["diloco"], [10, 100])
+    [way] = ways(Request.of([*CLUSTER, "algorithm.period=50"]), ["diloco"], [10, 100])
     assert way.asked.step_s() == pytest.approx(0.1 + SYNC_S / 50)
 
 
 def test_a_setting_leaves_the_interval_as_it_is():
-    [way] = ways([*CLUSTER, "algorithm.outer_lr=0.5"], ["async_local_sgd"], [10, 100])
+    [way] = ways(Request.of([*CLUSTER, "algorithm.outer_lr=0.5"]), ["async_local_sgd"], [10, 100])
     assert way.asked.steps_between == asked("async_local_sgd").steps_between
-    [way] = ways([*CLUSTER, "algorithm.then.period=50"], ["post_local_sgd"], [10, 100])
+    [way] = ways(Request.of([*CLUSTER, "algorithm.then.period=50"]), ["post_local_sgd"], [10, 100])
     assert way.asked.steps_between == 50
 
 
 def test_a_class_of_ones_own_is_asked_about_beside_the_others():
     typed = ("algorithm._target_=distsgd.algorithms.hier_avg.HierAVG", "++algorithm.K2=40", "++algorithm.K1=40")
-    one, other = ways([*CLUSTER, *typed], ["local_sgd"], [20])
+    one, other = ways(Request.of([*CLUSTER, *typed]), ["local_sgd"], [20])
     assert one.names == ["algorithms.hier_avg.HierAVG"]
     assert one.asked.steps_between == 40
     assert one.asked.step_s() == pytest.approx(0.1 + SYNC_S / 40)
@@ -141,14 +141,14 @@ def test_a_class_of_ones_own_is_asked_about_beside_the_others():
 
 
 def test_a_method_that_takes_turns_is_timed_after_its_switch():
-    [way] = ways(CLUSTER, ["allreduce_then_diloco", "diloco"], [100])
+    [way] = ways(Request.of(CLUSTER), ["allreduce_then_diloco", "diloco"], [100])
     assert way.names == ["diloco", "allreduce_then_diloco after its switch"]
 
 
 @pytest.mark.slow
 def test_the_figure_says_how_its_lines_were_chosen():
-    few = ways(CLUSTER, ["allreduce", "local_sgd"], [10, 100])
-    many = ways(CLUSTER, ["allreduce", "local_sgd"], range(2, 11))
+    few = ways(Request.of(CLUSTER), ["allreduce", "local_sgd"], [10, 100])
+    many = ways(Request.of(CLUSTER), ["allreduce", "local_sgd"], range(2, 11))
     texts = [figure(each, "4 nodes").legends[0].get_title().get_text().replace("\n", " ") for each in (few, many)]
     assert texts[0] == "4 nodes"
     assert all(fact in texts[1] for fact in ("4 nodes", "8 of 10", "90%", "allreduce"))
@@ -158,7 +158,8 @@ def test_the_figure_says_how_its_lines_were_chosen():
 
 
 def test_the_figure_has_the_tables_value_at_the_clusters_bandwidth():
-    rows = ways(CLUSTER, ["eager_diloco"], [14])  # its mean takes 14.4 steps, so its line bends just beside 1 Gbit/s
+    # Its mean takes 14.4 steps, so its line bends just beside 1 Gbit/s.
+    rows = ways(Request.of(CLUSTER), ["eager_diloco"], [14])
     line, own = figure(rows, "").axes[0].lines
     drawn = np.interp(np.log(own.get_xdata()[0]), np.log(line.get_xdata()), line.get_ydata())
     assert drawn == pytest.approx(100 * rows[0].computing)
@@ -170,7 +171,7 @@ def test_what_no_links_give_is_infinite():
 
 
 def test_the_smallest_interval_leaves_the_share_and_a_smaller_one_does_not():
-    found = smallest_interval(ways([*CLUSTER], ["local_sgd", "diloco"], [100]), 0.9)
+    found = smallest_interval(ways(Request.of(CLUSTER), ["local_sgd", "diloco"], [100]), 0.9)
     assert found is not None
     way, interval = found
     assert way.names == ["local_sgd", "diloco"]
@@ -300,11 +301,11 @@ def test_a_method_that_needs_named_layers_is_told_that_there_are_none(tmp_path, 
 def test_a_users_class_has_its_own_row_even_if_another_is_as_fast(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     (tmp_path / "planned.py").write_text("from distsgd.algorithms.local_sgd import LocalSGD\nclass Mine(LocalSGD): ...")
-    rows = ways(CLUSTER, ["planned:Mine", "local_sgd"], [10])
+    rows = ways(Request.of(CLUSTER), ["planned:Mine", "local_sgd"], [10])
     assert sorted(row.names for row in rows) == [["local_sgd"], ["planned:Mine"]]
     assert rows[0].asked.step_s() == pytest.approx(rows[1].asked.step_s())
     assert asked("planned:Mine").steps_between == 8  # the default of its class
-    [mine] = ways([*CLUSTER, "algorithm.period=4"], ["planned:Mine"], [10])
+    [mine] = ways(Request.of([*CLUSTER, "algorithm.period=4"]), ["planned:Mine"], [10])
     assert mine.names == ["planned:Mine (period=4)"]
     assert mine.asked.step_s() == pytest.approx(0.1 + SYNC_S / 4)
 
@@ -323,7 +324,7 @@ def test_built_in_methods_share_a_row_even_with_a_users_topology(tmp_path, monke
     (tmp_path / "topology/mine.yaml").write_text("_target_: my_graphs.mine")
     (tmp_path / "algorithm").mkdir()
     (tmp_path / "algorithm/twin.yaml").write_text("defaults: [dpsgd]")
-    rows = ways([*CLUSTER, "topology=mine", f"--config-dir={tmp_path}"], ["dpsgd", "twin"], [10])
+    rows = ways(Request.of([*CLUSTER, "topology=mine", f"--config-dir={tmp_path}"]), ["dpsgd", "twin"], [10])
     assert [row.names for row in rows] == [["dpsgd", "twin"]]
 
 
@@ -340,14 +341,15 @@ def test_the_time_of_a_gradient_decides_between_allreduce_and_sgp(tmp_path, no_f
 
 
 def test_the_advice_is_the_shortest_interval_that_keeps_the_machines_busy():
-    assert "local_sgd with a period of 200" in advice(ways(CLUSTER, ["allreduce", "local_sgd"], [10, 200, 500]), 4)
-    assert advice(ways(CLUSTER, ["allreduce"], [10]), 4).startswith("Use one machine")
+    rows = ways(Request.of(CLUSTER), ["allreduce", "local_sgd"], [10, 200, 500])
+    assert "local_sgd with a period of 200" in advice(rows, 4)
+    assert advice(ways(Request.of(CLUSTER), ["allreduce"], [10]), 4).startswith("Use one machine")
 
 
 def test_the_advice_prefers_a_well_known_method_that_is_almost_as_busy():
     methods = ["local_sgd", "eager_diloco"]
-    assert "local_sgd" in advice(ways(CLUSTER, methods, [100]), 4)  # 87 % against 100 %
-    assert "eager_diloco" in advice(ways(CLUSTER, methods, [20]), 4)
+    assert "local_sgd" in advice(ways(Request.of(CLUSTER), methods, [100]), 4)  # 87 % against 100 %
+    assert "eager_diloco" in advice(ways(Request.of(CLUSTER), methods, [20]), 4)
 
 
 def test_power_sgd_is_planned_with_the_bytes_that_training_sends(tmp_path, no_figure):

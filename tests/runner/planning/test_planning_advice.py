@@ -16,6 +16,7 @@ from distsgd.runner.planning.automatic import automatic
 from distsgd.runner.planning.facts import facts_of
 from distsgd.runner.planning.measuring import shapes_of_a_gpt
 from distsgd.runner.planning.rows import Question
+from distsgd.runner.request.request import Request
 
 CLUSTER = "nodes=2 gpus_per_node=1 cluster=10gbe cost.message_bytes=120000000 cost.seconds_per_gradient=0.1"
 
@@ -23,7 +24,7 @@ CLUSTER = "nodes=2 gpus_per_node=1 cluster=10gbe cost.message_bytes=120000000 co
 @cache
 def question(bits=1e9, gpu_bytes=None):
     words = [*CLUSTER.split(), f"cluster.inter.bandwidth={bits / 8}", "cost.compress_on=gpu"]
-    return Question(words, [10], None, gpu_bytes, shapes_of_a_gpt(3e7))
+    return Question(Request.of(words), [10], None, gpu_bytes, shapes_of_a_gpt(3e7))
 
 
 @pytest.fixture

@@ -21,6 +21,7 @@ from distsgd.runner.planning.jobs import job_of
 from distsgd.runner.planning.methods import on_cluster
 from distsgd.runner.planning.plan import ways
 from distsgd.runner.planning.surviving import DISK, Hazard, Job, better, restarting, surviving
+from distsgd.runner.request.request import Request
 from distsgd.runner.training.simulation import Simulation
 
 CLUSTER = (
@@ -32,7 +33,7 @@ JOB = Job(nodes=4, interval=10, step_s=1.2, meeting_s=2, handover_s=4, state_byt
 
 @cache
 def configured(method, *typed):
-    [(_, config)] = on_cluster([*CLUSTER, *typed], [method])
+    [(_, config)] = on_cluster(Request.of([*CLUSTER, *typed]), [method])
     return config
 
 
@@ -100,8 +101,8 @@ def test_the_risk_of_losing_all_machines_adds_checkpoints():
 
 
 def test_the_time_to_notice_a_failure_can_be_typed():
-    assert hazard_of(1, None, None, ["nodes=2", "failures.detection_s=120"]).detection_s == 120
-    assert hazard_of(1, None, None, ["failures.detection_s=0"]).detection_s == 10  # as in a run
+    assert hazard_of(1, None, None, "120").detection_s == 120
+    assert hazard_of(1, None, None, "0").detection_s == 10  # as in a run
 
 
 @pytest.mark.slow
@@ -142,7 +143,7 @@ def test_on_rdma_a_surviving_run_pays_for_tcp_even_without_failures():
 
 
 def test_methods_share_a_row_only_if_failures_cost_them_the_same():
-    rows = [ways(CLUSTER, ["local_sgd", "diloco"], [10], hazard=hazard) for hazard in (None, Hazard(5, 30))]
+    rows = [ways(Request.of(CLUSTER), ["local_sgd", "diloco"], [10], hazard=hazard) for hazard in (None, Hazard(5, 30))]
     assert [[way.names for way in each] for each in rows] == [[["local_sgd", "diloco"]], [["local_sgd"], ["diloco"]]]
 
 

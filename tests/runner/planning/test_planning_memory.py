@@ -20,6 +20,7 @@ from distsgd.runner.planning import memory
 from distsgd.runner.planning.methods import on_cluster
 from distsgd.runner.planning.plan import advice, ways
 from distsgd.runner.planning.surviving import Hazard
+from distsgd.runner.request.request import Request
 from distsgd.runner.settings.config import conf_dir
 from distsgd.runner.settings.identity import ledger
 
@@ -34,7 +35,7 @@ CLUSTER = (
 
 
 def footprint(method, *typed):
-    [(_, config)] = on_cluster([*CLUSTER, *typed], [method])
+    [(_, config)] = on_cluster(Request.of([*CLUSTER, *typed]), [method])
     return memory.footprint(config, optimizer=memory.planned_optimizer(config))
 
 
@@ -50,7 +51,7 @@ def test_every_method_and_compression_was_counted():
 
 @pytest.mark.parametrize("compression", ["int4", pytest.param("top_k", marks=pytest.mark.slow)])
 def test_every_method_that_can_compress_has_a_counted_figure(compression):
-    for name, config in on_cluster([*CLUSTER, f"compression={compression}"]):
+    for name, config in on_cluster(Request.of([*CLUSTER, f"compression={compression}"])):
         assert f"algorithm/{name}" not in ledger() or not memory.footprint(config).is_rough, name
 
 
@@ -137,7 +138,7 @@ def test_a_users_class_gets_a_high_guess(tmp_path, monkeypatch):
 
 def test_the_advice_names_only_what_fits():
     def advised(gigabytes, *methods):
-        return advice(ways(CLUSTER, methods, [100], gpu_bytes=gigabytes * GB), 4)
+        return advice(ways(Request.of(CLUSTER), methods, [100], gpu_bytes=gigabytes * GB), 4)
 
     assert "use diloco with a period of 100:" in advised(7, "diloco", "noloco")
     assert "use diloco with a period of 100 and offload=true:" in advised(5, "diloco", "noloco")
@@ -147,7 +148,7 @@ def test_the_advice_names_only_what_fits():
 
 
 def test_a_run_restarts_from_checkpoints_if_surviving_does_not_fit():
-    planned = partial(ways, CLUSTER, ["noloco"], [100], hazard=Hazard(1, 300))
+    planned = partial(ways, Request.of(CLUSTER), ["noloco"], [100], hazard=Hazard(1, 300))
     [roomy], plain = planned(), footprint("noloco").nbytes
     assert roomy.outlook.survives
     assert roomy.footprints["noloco"].nbytes > plain

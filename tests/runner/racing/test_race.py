@@ -19,6 +19,7 @@ from distsgd.runner.racing.ladder import Point
 from distsgd.runner.racing.lines import Result
 from distsgd.runner.racing.race import SEEDS, Limits, Race, length_for
 from distsgd.runner.racing.task import make_task
+from distsgd.runner.request.request import Request
 
 RATE = 0.05
 KNOWN_DEMANDS = {}
@@ -27,7 +28,8 @@ KNOWN_DEMANDS = {}
 @cache
 def task():
     cost = "cost.message_bytes=120000000 cost.seconds_per_gradient=0.1 cluster.inter.bandwidth=1.25e9"
-    return make_task(f"dataset=digits nodes=4 gpus_per_node=1 optimizer=adamw_matrices dry_run=true {cost}".split())
+    typed = "dataset=digits nodes=4 gpus_per_node=1 optimizer=adamw_matrices dry_run=true"
+    return make_task(Request.of(typed.split()), Request.of(cost.split()), Request())
 
 
 @pytest.fixture(autouse=True)
@@ -52,7 +54,7 @@ class Formula:
         return [*map(self.result, lines)]
 
     def result(self, line):
-        is_alone, settings = "nodes=1" in line.typed, {"batch_size": task().config.batch_size} | line.settings
+        is_alone, settings = line.typed.get("nodes") == "1", {"batch_size": task().config.batch_size} | line.settings
         if settings["optimizer.lr"] == "tune":
             settings["optimizer.lr"] = RATE if is_alone else 2 * RATE
         steps = settings["steps"] * settings["batch_size"] // task().config.batch_size

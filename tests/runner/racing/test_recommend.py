@@ -32,6 +32,7 @@ from distsgd.runner.racing.demands import demands_of
 from distsgd.runner.racing.loop import training_loop
 from distsgd.runner.racing.race import Limits, Race
 from distsgd.runner.racing.task import make_task
+from distsgd.runner.request.request import Request
 
 CLUSTER = "nodes=4 gpus_per_node=1 cluster=10gbe cluster.inter.bandwidth=1.25e8 cluster.inter.latency_s=0"
 LARGE = "cost.message_bytes=120000000 cost.seconds_per_gradient=0.1"
@@ -45,7 +46,7 @@ def _elsewhere(tmp_path, monkeypatch):
 
 @cache
 def task_of(typed, *only_raced):
-    return make_task(f"{CLUSTER} {LARGE} {typed}".split(), only_raced)
+    return make_task(Request.of(f"{CLUSTER} {LARGE} {typed}".split()), Request(), Request.of(only_raced))
 
 
 def pace(task, candidate):
@@ -107,7 +108,7 @@ def test_both_printed_lines_build_the_method_that_was_raced():
     for choice in [*(each.choice for each in Race(task, 256, Limits()).admitted(256)), *others]:
         each = replace(ONE, choice=choice)
         config = configure(*shlex.split(usage.command(task, each, None))[1:], "launcher=simulated")
-        assert config.algorithm == configure(*task.line(each, 64).words).algorithm
+        assert config.algorithm == configure(*task.line(each, 64).request.words).algorithm
         if line := usage.own_loop(task, each):
             names = {"distsgd": SimpleNamespace(DistributedOptimizer=wrap), "optimizer": None, "model": None}
             exec(line, names)
@@ -206,8 +207,8 @@ def test_without_time_there_is_an_answer_from_a_measured_cluster_and_its_command
     assert "calibrated" not in answer["command"]  # only one machine has that folder
     assert trained_by(answer["code"])[2] == 8
     assert type_in(*shlex.split(answer["command"])[1:], "launcher=simulated", cwd=tmp_path).status == 0
-    words = plan.cluster_overrides([f"cluster={file}"], 2, None, None)
-    assert "cost.seconds_per_gradient=0.25" in plan.cost_overrides(words, "30M", None)
+    request = plan.with_cluster(plan.request_of([f"cluster={file}"]), 2, None, None)
+    assert "cost.seconds_per_gradient=0.25" in plan.cost_overrides(request, "30M", None).words
 
 
 def test_a_command_keeps_a_folder_that_it_needs(tmp_path, monkeypatch):
@@ -215,7 +216,8 @@ def test_a_command_keeps_a_folder_that_it_needs(tmp_path, monkeypatch):
 
     def keeps(*more):
         task = task_of("dataset=digits")
-        return "--config-dir" in usage.command(replace(task, typed=[*task.typed, "--config-dir=own", *more]), ONE, 8)
+        given = task.given + Request.of(["--config-dir=own", *more])
+        return "--config-dir" in usage.command(replace(task, given=given), ONE, 8)
 
     assert (keeps(), keeps("launcher=emulated")) == (False, True)
     (tmp_path / "own/model").mkdir()
@@ -227,12 +229,13 @@ def test_a_command_keeps_a_folder_that_it_needs(tmp_path, monkeypatch):
 def test_a_copied_cluster_file_is_told_where_it_belongs(tmp_path):
     (tmp_path / "mine.yaml").write_text(cluster_file([], Link(1e-4, 1e7), Spread(0.25, 0.0)))
     with refused("cluster", mentions="cluster/mine.yaml"):
-        plan.cluster_overrides(["cluster=mine.yaml"], 2, None, None)
+        plan.request_of(["cluster=mine.yaml"])
 
 
 def test_accumulation_is_raced_and_printed_with_the_same_samples_and_fewer_means():
     task, each = task_of("dataset=digits batch_size=16"), Candidate(Choice(ACCUMULATION, period=4), "sgd", 0.1)
-    raced, real = configure(*task.line(each, 64).words), configure(*shlex.split(usage.command(task, each, 64))[1:])
+    raced = configure(*task.line(each, 64).request.words)
+    real = configure(*shlex.split(usage.command(task, each, 64))[1:])
     assert (raced.steps, raced.batch_size) == (real.steps, real.batch_size) == (16, 64)
     assert real.problem.accumulate == trained_by(training_loop(task, each, 64))[2] / 16 == 4
     step = pace(task, each)
@@ -311,7 +314,8 @@ def test_failures_lengthen_the_times_of_a_race_and_its_command_has_the_strategy(
 @pytest.mark.parametrize("gpus", [1, 2])
 @pytest.mark.parametrize("method", ["allreduce", "error_reset", "streaming_diloco", "eager_diloco"])
 def test_a_compressed_winner_survives_on_machines_of_any_size(method, gpus):
-    task = make_task(f"{CLUSTER} {LARGE} dataset=digits".replace("per_node=1", f"per_node={gpus}").split())
+    given = Request.of(f"{CLUSTER} dataset=digits".split()).with_values({"gpus_per_node": gpus})
+    task = make_task(given, Request.of(LARGE.split()), Request())
     winner = Candidate(Choice(method, "int4"), "sgd", 0.1)
     outlook = outlook_of(task, winner)
     config = configure(*shlex.split(usage.command(task, winner, 100, outlook))[1:])

@@ -21,6 +21,7 @@ from distsgd.runner.cluster.cost import Cost
 from distsgd.runner.commands.plan import cost_overrides
 from distsgd.runner.racing.candidates import Candidate
 from distsgd.runner.racing.task import make_task
+from distsgd.runner.request.request import Request
 from distsgd.runner.runtimes.virtual.codec_clock import pieces_of
 from distsgd.runner.settings.identity import identity
 from distsgd.runner.training import repetition
@@ -183,14 +184,16 @@ def test_wrong_settings_are_refused(settings: str, key: str, value: object) -> N
 
 
 def test_plans_and_races_charge_it_unless_the_user_decides() -> None:
-    assert "cost.compress_on=gpu" in cost_overrides([], "30M", 0.1)
-    assert ON_CPU in cost_overrides(["model=mlp", "device=cpu", "nodes=2", "gpus_per_node=1"], None, None)
-    assert not any("compress_on" in word for word in cost_overrides(["cost.compress_on=null"], "30M", 0.1))
+    assert "cost.compress_on=gpu" in cost_overrides(Request(), "30M", 0.1).words
+    on_cpu = Request.of(["model=mlp", "device=cpu", "nodes=2", "gpus_per_node=1"])
+    assert ON_CPU in cost_overrides(on_cpu, None, None).words
+    assert "cost.compress_on" not in cost_overrides(Request.of(["cost.compress_on=null"]), "30M", 0.1).keys
 
 
 def test_a_race_charges_power_sgd_for_the_whole_model_although_it_shrinks_its_messages() -> None:
-    task = make_task(["dataset=digits", "nodes=2", "gpus_per_node=1", LARGE, "cost.seconds_per_gradient=1", *taking(2)])
+    given = Request.of(["dataset=digits", "nodes=2", "gpus_per_node=1"])
+    task = make_task(given, Request.of([LARGE, "cost.seconds_per_gradient=1", *taking(2)]), Request())
     candidate = Candidate(Choice(compression="power_sgd"), "sgd", 0.1)
-    cost = configure(*task.line(candidate, 8).words).cost
+    cost = configure(*task.line(candidate, 8).request.words).cost
     assert cost["message_bytes"] < BYTES / 2
     assert cost["message_bytes"] / cost["compress_bandwidth"] == pytest.approx(2)

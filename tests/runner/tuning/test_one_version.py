@@ -17,6 +17,7 @@ from distsgd.runner.plan.lines import plan_lines
 from distsgd.runner.racing.candidates import Candidate
 from distsgd.runner.racing.task import make_task
 from distsgd.runner.request.parsing import parse
+from distsgd.runner.request.request import Request
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.tuning.search import searches_of
 
@@ -62,8 +63,9 @@ def test_only_a_method_that_raises_has_lost_its_run_in_a_race(by_method, lr, mon
         raise RunFailedError("it broke")
 
     monkeypatch.setattr(SideBySide, "launch", fail)
-    cost = "cost.seconds_per_gradient=0.1", "cost.message_bytes=1e6"
-    line = make_task(["dataset=digits", "nodes=2", "gpus_per_node=1", *cost]).line(Candidate(Choice(), "sgd", lr), 8)
+    given = Request.of(["dataset=digits", "nodes=2", "gpus_per_node=1"])
+    cost = Request.of(["cost.seconds_per_gradient=0.1", "cost.message_bytes=1e6"])
+    line = make_task(given, cost, Request()).line(Candidate(Choice(), "sgd", lr), 8)
     with contextlib.nullcontext() if by_method else pytest.raises(ConfigError, match="cannot go on"):
         [result] = sweep([line])
         assert result.point is None
