@@ -182,7 +182,8 @@ def test_changes_are_named_on_resuming_and_status_answers_after_the_end(machines
     assert machines.ends(machines.join(loop(is_ordinary=True, lr=0.5), on=a)) == [2]
     shown = machines.type_in("status", "--folder", a.folder / ".distsgd")
     assert (shown.returncode, "machine 0: lr of the optimizer" in shown.stdout) == (0, True)
-    machines.one_result(machines.join(loop(is_ordinary=True, samples=50), on=a))
+    assert machines.ends(machines.join(loop(is_ordinary=True, samples=50), on=a)) == [2]
+    machines.one_result(machines.join(loop(is_ordinary=True, samples=50), "--set", "check=false", on=a))
     assert "the data has changed from 96 samples" in a.output
     assert len(a.batches) == 240
     assert "Traceback" not in a.output

@@ -257,9 +257,9 @@ def test_every_stacked_method_agrees(method, shape, tmp_path, monkeypatch):
     config, iterates, after_step = shaped(method, shape) | virtual(), [], Training._after_step
     config["problem"]["batched"] = "auto"
 
-    def watched(training, x):
+    def watched(training, x, before):
         iterates.append(matrices(x, config.workers).repeat_interleave(config.gpus_per_worker, 0))
-        after_step(training, x)
+        after_step(training, x, before)
 
     monkeypatch.setattr(Training, "_after_step", watched)
     simulate(config, tmp_path, torch.device("cpu"))
