@@ -195,6 +195,8 @@ class JoinedLoop:
         """If all have saved in one view, they resume without sending anything."""
         with self.loop.stepper.watch:
             answers = self.loop.lifecycle.peers.table([is_saved])
+            if any(answers.values()) and not all(answers.values()):
+                self.loop.lifecycle.peers.table([is_saved])  # nobody exits before those without a disk have heard that
         return sorted({rank // self.loop.local.stride for rank, answer in answers.items() if answer})
 
     def _hold(self) -> float:
