@@ -20,7 +20,7 @@ def test_a_returned_machine_counts_and_saves_like_the_other_and_keeps_its_earlie
         a, b = machines.pair(command("like_diffusers", steps=240, tests="checkpoint-230"), *LOCAL)  # 10 whole epochs
         machines.until_batches(b, 15)
         b.signal_command()
-        machines.until_said(b, "has set its script's global_step")
+        machines.until_said(b, "has joined")
     result = machines.one_result(a, b)
     assert (result["folds"][0]["steps"], result["folds"][0]["rate"]) == (240, 0)
     assert torch.load(b.folder / "epoch-0.pt") == 12

@@ -82,6 +82,7 @@ class ScriptLoop:
         self._per_epoch = feed.length or sys.maxsize
         self._epoch = 0  # of the script
         self.counted = 0  # the steps that the script has seen
+        self._given = 0  # of these, by setting its variables just now
         self._head_start: int | None = None  # of its own counter, after a checkpoint that distsgd has not written
         self._entered_at = 0  # the step of its start, its checkpoint or its last return
         self._yielded = 0  # the batches of the script's current loop
@@ -341,6 +342,9 @@ class ScriptLoop:
             self._head_start = (number_named(COUNTERS) or self.counted) - self.counted
         if before not in (Phase.BEHIND, Phase.COMPUTING):
             self.position.values.note()
+            if self._given and self.position.values.has_gone_back(self.counted):
+                self.counted -= self._given
+            self._given = 0
         if self.evaluations:
             self.evaluations.before_step()
         self._turn = turn = self.participant.begin_step()
@@ -366,6 +370,7 @@ class ScriptLoop:
             self._replay.place = self._idle_batch = None
             self.counted = steps
         elif has_counters:
+            self._given = steps - self.counted
             self.counted = steps
         elif before is Phase.BEHIND and self.counted != steps:
             self._set_counter(steps, self._head_start)

@@ -39,6 +39,7 @@ class ScriptValues:
         self._latest: dict[str, int] = {}  # the identities, likewise
         self._streaks = Counter[str]()  # of steps with a new identity
         self._changed: set[str] = set()
+        self._restored: dict[str, int] = {}  # the whole numbers that another machine or a checkpoint has given
         self._loaded: dict[str, Any] | None = None  # until the script has caught up
 
     @property
@@ -61,6 +62,11 @@ class ScriptValues:
         self._streaks = Counter({path: self._streaks[path] + 1 for path in renewed})
         self._changed |= {path for path, each in self._numbers.items() if each is not self._initial.get(path, self)}
 
+    def has_gone_back(self, steps: int) -> bool:
+        """Return whether a restored counter of steps has its own count again, as that of a `for` over a range does."""
+        counters = {path: each for path, each in self._restored.items() if abs(each - steps) <= 1}
+        return any(type(now := self._numbers.get(path)) is int and now < each for path, each in counters.items())
+
     def undo_step(self) -> None:
         """Take back what the script has counted in a step that it must repeat."""
         self._loaded = None
@@ -78,7 +84,8 @@ class ScriptValues:
     def restore(self) -> bool:
         """Call this when the script has caught up. Return whether its counters are among the values."""
         state, self._loaded = self._loaded, None
-        self.take(state["values"] if state else {})
+        self.take(values := state["values"] if state else {})
+        self._restored = {path: each for path, each in values.items() if type(each) is int}
         return bool(state and state["is_whole"])
 
     def scores(self) -> dict[str, Any]:
