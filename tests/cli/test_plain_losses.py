@@ -162,7 +162,7 @@ def test_a_loss_that_changes_is_examined_again(machines):
 @pytest.mark.parametrize("kind", ["scripted", "outside the model"])
 def test_a_hidden_batch_norm_keeps_small_batches_whole(machines, kind):
     is_scripted = kind == "scripted"
-    layer = "torch.jit.script(nn.BatchNorm1d(8))" if is_scripted else "nn.Identity()"
+    layer = "torch.jit._script.script(nn.BatchNorm1d(8))" if is_scripted else "nn.Identity()"  # public up to torch 2.15
     words = written(machines, STEP if is_scripted else STEP.replace("model(x)", "model(backbone(x))"), layer, size=4)
     first, second = (machines.join(words, *PAIR) for _ in range(2))
     assert machines.ends(first, second) == [0, 0], machines.outputs
