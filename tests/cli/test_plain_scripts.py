@@ -154,7 +154,7 @@ def test_a_script_that_reads_ahead_stays_exact_when_only_the_deal_changes(machin
     expected = alone(machines, words)
     pair = [machines.join(words, *PAIR, "--set", f"cut={cut}") for _ in range(2)]
     assert_own_result(machines, expected, *pair[: 1 + (cut == "true")])
-    assert "is not exact" not in pair[0].output
+    assert ("is not exact" in pair[0].output) == (cut == "true")  # a forced cut has no proof
 
 
 def test_ddp_with_three_processes_beside_one(machines):

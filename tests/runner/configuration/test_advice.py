@@ -19,7 +19,7 @@ EXAMPLE = "experiment=text/example_virtual"
 SAME_AS = {
     **dict.fromkeys(("allreduce_then_diloco", "allreduce_then_noloco", "allreduce_then_sgp"), "allreduce"),
     **dict.fromkeys(("post_local_sgd", "sync_sgd"), "allreduce"),
-    **dict.fromkeys(("k_avg", "hier_avg"), "local_sgd"),
+    **dict.fromkeys(("k_avg", "hier_avg", "fedavg"), "local_sgd"),
     "hier_sasgd": "sasgd",
     "grouping_sgd": "async_sgd",
 }
