@@ -39,11 +39,11 @@ def real(typed):
 
 
 def trained(config, folder, device):
-    """Train, or resume. Return the last x, and the stand-in's counts before the evaluation."""
+    """Train, or resume. Return the last x, and the stand-in's counts before the last evaluation."""
     results, counts = [], counts_from_now()
 
     def evaluate(_, x, *rest):
-        results.extend([x.cpu().clone(), counts()])
+        results[:] = x.cpu().clone(), counts()
         return original(_, x, *rest)
 
     original = Evaluator.evaluate

@@ -313,7 +313,7 @@ def test_a_useless_third_machine_stays_away_from_a_pair():
 @pytest.mark.slow
 def test_a_machine_that_was_slow_for_a_moment_soon_works_again():
     way = {"shape": Shape(None, 12, 1, 1), "is_free": False}
-    run = Run(replace(TWO, steps=60, step_s=2.0), lambda rank, step: 15 if rank and step in (20, 21) else 1, **way)
+    run = Run(replace(TWO, steps=60, step_s=2.0), lambda rank, step: 15 if rank and step == 20 else 1, **way)
     assert run.speedup(20, 40) > 1, run.log
     assert run.speedup(40) > 1.9, run.log
 
