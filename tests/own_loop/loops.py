@@ -32,6 +32,7 @@ def on_ranks(size):
 def _run_body(file, name, arguments):
     __import__(file)
     with warnings.catch_warnings(action="error"):
+        warnings.filterwarnings("ignore", "'_UnionGenericAlias' is deprecated")  # torch 2.15's compiler uses it
         getattr(sys.modules[file], name).__wrapped__(**arguments)
     for stepper in [*STEPPERS]:  # as at the end of a script
         stepper.close()
