@@ -4,6 +4,7 @@
 """
 
 import signal
+import sys
 
 import pytest
 from test_split_adapters import EXACT, FRAMEWORKS, alone, assert_own_result, command
@@ -158,3 +159,32 @@ def test_an_added_machine_takes_over_from_one_that_is_no_longer_expected(job, ma
     second.signal_command(signal.SIGCONT)
     assert machines.ends(second) == [0], machines.outputs
     assert "TAKES OVER" in second.output
+
+
+HALTS_BETWEEN_STEPS = """
+import os, time, torch
+model = torch.nn.Linear(2, 1)
+model.register_forward_pre_hook(lambda _, inputs: time.sleep(0.01 * len(inputs[0])))
+optimizer = torch.optim.SGD(model.parameters(), 0.001)
+loader = torch.utils.data.DataLoader(torch.ones(8000, 2), 8)
+for x in loader:
+    model(x).mean().backward()
+    optimizer.step()
+    optimizer.zero_grad()
+    if os.path.exists("halt"):
+        os.unlink("halt")
+        time.sleep(5)
+"""
+
+
+def test_a_stop_reaches_a_machine_that_already_waits_for_the_next_step(machines):
+    (file := machines.folder / "train.py").write_text(HALTS_BETWEEN_STEPS)
+    first, second = (machines.join([sys.executable, str(file)], *EXACT, *BOTH) for _ in range(2))
+    machines.until_said(second, "cuts the batches")
+    (first.folder / "halt").touch()
+    machines.until(lambda: not (first.folder / "halt").exists())
+    stopped = machines.type_in("stop")
+    assert stopped.returncode == 0, stopped.stderr + machines.outputs
+    assert machines.ends(first, second) == [0, 0], machines.outputs
+    assert "without saving" not in machines.outputs
+    assert "has waited" not in machines.outputs

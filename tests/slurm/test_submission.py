@@ -1,6 +1,7 @@
 """Tests submitting to a real SLURM, and the refusals that come before any file is written."""
 
 import json
+import re
 import shlex
 import shutil
 import subprocess
@@ -250,7 +251,8 @@ def test_nodes_that_are_down_for_now_are_waited_for(here: Here, slurm: Path) -> 
 
 def test_a_job_that_slurm_accepts_but_never_starts_is_pointed_out(here: Here) -> None:
     done = here(*ALONE, "launcher.time=9999-0")
-    assert "does not start it (PartitionTimeLimit)" in done.stdout + done.stderr
+    # SLURM names the limit only after its scheduler has looked at the job.
+    assert re.search(r"does not start it \(Partition(TimeLimit|Config)\)", done.stdout + done.stderr)
 
 
 def test_a_sweep_is_submitted_completely_or_not_at_all(here: Here, slurm: Path) -> None:

@@ -18,6 +18,7 @@ from distsgd.core.files import read_json, write_json
 from distsgd.core.joined import LONGEST_ERROR, Joined, Outcome, noting_refusals
 from distsgd.core.script_process import exit_unfinished
 from distsgd.errors import ConfigError, LoopError
+from distsgd.own_loop.elastic import meetings
 from distsgd.own_loop.elastic.flags import Flags
 from distsgd.own_loop.elastic.handover import Stateful
 from distsgd.own_loop.elastic.membership import ElasticLoop
@@ -175,6 +176,8 @@ class JoinedLoop:
         loop.peer.say(f"saves step {self.worker.step} into {self.folder}, and stops")
         is_saved = self._save(self.on_stop)
         loop.lifecycle.end()
+        # A machine that has waited for this step's order is at a later meeting, and must not expect this one there.
+        meetings.announce_end(loop.lifecycle.membership, self.worker.step)
         while not (holders := self._who_has(is_saved)):
             self.reporter.facts["is_stuck"] = True
             env.sleep(self._hold())
