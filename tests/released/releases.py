@@ -46,4 +46,6 @@ def unpack(commit, tree, *parts):
     """Write a release into the folder `tree`, and return the environment in which Python imports it."""
     with archive(commit, *parts) as files:
         files.extractall(tree, filter="data")
+    for file in tree.glob("runner/launchers/fork_server.py"):  # the releases predate Python's arguments after the code
+        file.write_text(file.read_text().replace("exec(arguments[-1],", 'exec(arguments[arguments.index("-c") + 1],'))
     return os.environ | {"PYTHONPATH": f"{tree}:{Path(__file__).parents[1] / 'quick_start'}"}
