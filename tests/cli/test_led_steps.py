@@ -7,7 +7,6 @@ import signal
 import sys
 
 import pytest
-import torch
 from test_split_adapters import EXACT, FRAMEWORKS, alone, assert_own_result, command
 from test_whole_job import ADAPTERS, Job, results_of, server  # noqa: F401
 
@@ -40,10 +39,7 @@ def test_a_machine_comes_late_and_freezes_and_then_the_first_is_killed(machines,
     freeze_for_some_steps(machines, second, first)
     machines.until_batches(second, 9)
     first.signal_command()
-    assert machines.ends(second) == [0], machines.outputs
-    assert_own_result(machines, expected, first)
-    unshuffled = {"loss": 0}  # an added machine's own random numbers may shuffle its last evaluation
-    torch.testing.assert_close(second.result | unshuffled, expected | unshuffled, rtol=0, atol=2e-5)
+    assert_own_result(machines, expected, first, second)
     assert "was left out" not in second.output
     assert "not exact" not in machines.outputs.lower()
 
