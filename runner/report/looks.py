@@ -118,7 +118,7 @@ def let_all_show(axis: "Axes") -> None:
     for number, (line, path) in enumerate(zip(lines, paths, strict=True)):
         finite = np.isfinite(path).all(axis=1)
         above = [other for other in paths[number + 1 :] if other.shape == path.shape and finite.any()]
-        hidden_by = sum(bool((np.abs(other - path)[finite] <= _OVERLAP).all()) for other in above)
+        hidden_by = sum(bool((np.abs(other[finite] - path[finite]) <= _OVERLAP).all()) for other in above)
         if 1 <= hidden_by <= _MOST_LINES_ABOVE:
             width = line.get_linewidth() + min(2 * hidden_by, _MOST_WIDENING_POINTS)
             line.set(linewidth=width, alpha=0.5, solid_capstyle="butt")
