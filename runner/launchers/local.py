@@ -11,16 +11,13 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from distsgd import models
-from distsgd.core.conf.build import targets
-from distsgd.core.conf.declarations import declared
 from distsgd.core.network.sockets import Address
 from distsgd.core.open_files import allow_many
-from distsgd.runner import data
 from distsgd.runner.emulation.switch import Hosts, hosts_of
 from distsgd.runner.errors import InterruptedRunError, RunFailedError
 from distsgd.runner.launchers import fork_server
 from distsgd.runner.launchers.failures import error_of, first_failure
+from distsgd.runner.launchers.libraries import slow_imports
 from distsgd.runner.launchers.ports import torch_store
 from distsgd.runner.launchers.rendezvous import wait_for_node_0
 from distsgd.runner.launchers.supervisor import supervise
@@ -37,25 +34,7 @@ def warm_up(cells: Iterable[Settings] = ()) -> None:
     """Start the fork server for these runs, unless it is running."""
     make_room()
     allow_many()  # this process holds the store of all ranks; the server and the ranks inherit the limit
-    fork_server.start(sorted({library for config in cells for library in _slow_imports(config)}))
-
-
-def _slow_imports(config: Settings) -> Iterator[str]:
-    """Yield the libraries that a run may need and that take as long to import as torch."""
-    model, dataset = config.model.get("_target_"), config.dataset.get("_target_")
-    if models.traits(model).needs_torchvision or data.needs_torchvision(dataset):
-        yield "torchvision"
-    if model == models.PRETRAINED:
-        yield "peft" if config.model.get("lora") else "transformers.modeling_utils"
-    if config.launcher.emulated:
-        yield "pyroute2"
-    several_gpus = (Config(config).gpus_per_worker or 1) > 1  # None if the configuration is not resolved yet
-    if not config.launcher.simulated and (several_gpus or any(map(_may_send_gradients, targets(config.algorithm)))):
-        yield "torch._dynamo"  # DistributedDataParallel imports it
-
-
-def _may_send_gradients(method: str) -> bool:
-    return not method.startswith("distsgd.algorithms.") or "gradients" in declared("sends").get(method, ())
+    fork_server.start(sorted({library for config in cells for library in slow_imports(config)}))
 
 
 def launch(folder: Path, config: Config) -> None:

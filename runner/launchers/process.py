@@ -2,6 +2,7 @@
 
 import contextlib
 import faulthandler
+import importlib
 import multiprocessing
 import os
 import platform
@@ -19,6 +20,7 @@ import torch
 from distsgd.core.conf import secrets
 from distsgd.runner.configuration import provenance, run_variables
 from distsgd.runner.errors import DataError, HaltedError, RunFailedError, UnwritableError
+from distsgd.runner.launchers.libraries import slow_imports
 from distsgd.runner.machine.devices import without_kernels
 from distsgd.runner.machine.halting import SIGNALS
 from distsgd.runner.machine.lifeline import die_with_parent
@@ -75,6 +77,8 @@ def main_rank(*folders: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> Halted
         run_variables.apply(config)
         for each_config in configs:
             provenance.check(each_config)
+        for library in slow_imports(config):  # a SLURM task has no fork server that has done this
+            importlib.import_module(library)
         seed_generators(config.seed, "global generators", rank)  # each rank gets different random numbers
         device = _device(config)
         if config.launcher.simulated:

@@ -132,6 +132,25 @@ def test_without_a_snapshot_the_tasks_find_the_users_own_algorithm_too(slurm: Pa
     finished(slurm)
 
 
+IMPORTS_NOTHING = """
+import sys
+from distsgd.algorithms.allreduce import AllReduce
+
+class Mine(AllReduce):
+    async def step(self, worker, s):
+        before = {*sys.modules}
+        await super().step(worker, s)
+        assert not {*sys.modules} - before, sorted({*sys.modules} - before)[:3]
+"""
+
+
+def test_no_library_is_imported_during_a_timed_step(slurm):
+    (slurm / "mine.py").write_text(IMPORTS_NOTHING)
+    done = type_in(*ON_SLURM, "nodes=2", "gpus_per_node=1", "algorithm=mine:Mine", cwd=slurm)
+    assert done.status == 0, done.stderr
+    finished(slurm)
+
+
 @pytest.mark.slow
 def test_a_repeated_sweep_submits_only_missing_runs(slurm: Path) -> None:
     sweep = ("-m", *ON_SLURM, *ALONE, "algorithm=allreduce,sgp", "seed=range(6)", "launcher.array_parallelism=3")
