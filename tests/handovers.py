@@ -73,7 +73,7 @@ class Loop:
 
     @property
     def members(self):
-        return self.optimizer._participant._company.loop.transport.membership
+        return self.optimizer._participant._loop.transport.membership
 
     def train(self, total):
         """Return the first step. The gradients stay between steps, which is the worse case."""

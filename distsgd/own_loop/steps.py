@@ -55,10 +55,10 @@ def plain_arithmetic(device: torch.device) -> Iterator[None]:
 class Steps:
     """It does not refer to the `DistributedOptimizer`, so that the hooks which lead here cannot keep that alive."""
 
-    def __init__(self, stepper: Stepper, is_audited: bool) -> None:
+    def __init__(self, stepper: Stepper) -> None:
         self.stepper, self.flat, self.reduction = stepper, stepper.flat, stepper.reduction
         self.roster = Roster(stepper.inner.optimizers, stepper.flat)
-        self._audit = Audit(stepper) if is_audited else None
+        self._audit = None if stepper.worker.mesh.is_elastic else Audit(stepper)
         self.had_gradient = False  # in the last step
         self.take: Callable[[Callable[[bool], None], bool], None] = operator.call  # see `Split.take`
         self._clips = False  # the loop changes the mean gradient
@@ -118,7 +118,7 @@ class Steps:
         if not is_early and len(reduction.together) > 1 and reduction.wrappers.join is None:
             why = ", because the backward pass has averaged their gradients; or call skip() instead of backward()"
             stepper.watch.meet("skip()", None if stepper.watch.is_elastic else reduction.together, why)
-        self._drop_gradients()
+        stepper.inner.zero_grad()
         stepper.watch.begin_step()
         with plain_arithmetic(self.flat.device):
             if is_early and reduction.complete() and clip is not None:
@@ -127,17 +127,13 @@ class Steps:
                 stepper.worker.given_loss = math.inf
             self._take(is_empty=not is_early, is_unclipped=is_early and clip is None)
         stepper.shares.end_step()
-        self._drop_gradients()
+        stepper.inner.zero_grad()
 
     def pass_over(self) -> None:
         """Take a step that the script does not see. All processes of this worker do so together."""
         self.stepper.watch.begin_step()
         with plain_arithmetic(self.flat.device):
             self._take(is_empty=True)
-
-    def _drop_gradients(self) -> None:
-        for optimizer in self.stepper.inner.optimizers:
-            optimizer.zero_grad()
 
     def _check(self) -> None:
         stepper = self.stepper
@@ -196,7 +192,7 @@ class Steps:
             if event == Event.BUFFERS:
                 reduction.share_buffers()
             elif event == Event.GRADIENTS:
-                self._drop_gradients()
+                stepper.inner.zero_grad()
                 reduction.average_now()
                 reduction.buffers.are_due = True
             elif event == Event.STEP:
@@ -205,7 +201,7 @@ class Steps:
                         f"{stepper.method.name} computes with the learning rate, which a rank without data cannot "
                         "follow in join(); give each worker the same number of batches"
                     )
-                self._drop_gradients()
+                stepper.inner.zero_grad()
                 stepper.watch.begin_step()
                 self._take(is_empty=True)
             elif stepper.method.shares_gradients or reduction.spans_all:  # DDP ends with the last rank's model too

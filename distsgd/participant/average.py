@@ -7,8 +7,7 @@ from torch import Tensor
 
 from distsgd.errors import LoopError
 from distsgd.own_loop.elastic.membership import ElasticLoop
-from distsgd.own_loop.mean_model.averaging import Copy, Weights
-from distsgd.own_loop.mean_model.showing import averaged_copies, averaged_model
+from distsgd.own_loop.mean_model.averaging import Copy, Weights, average_copies, put_average, put_back
 from distsgd.own_loop.ranks.together import say
 from distsgd.own_loop.script.fingerprints import fingerprint
 from distsgd.own_loop.script.flat_model import local, reshard
@@ -48,9 +47,36 @@ class Average:
                 self.check_training("averaged()")
                 if self.loop:
                     stack.enter_context(self.loop.meeting(may_be_alone=only_reads))
-                stack.enter_context(averaged_model(self.stepper, self.hidden, only_reads))
-            stack.enter_context(averaged_copies(self.stepper, copies))
+                stack.enter_context(self._averaged_model(only_reads))
+            stack.enter_context(self._averaged_copies(copies))
             yield
+
+    @contextmanager
+    def _averaged_model(self, only_reads: bool) -> Iterator[None]:
+        """`put_average` explains `only_reads`."""
+        stepper = self.stepper
+        stepper.watch.meet("averaged()")
+        try:
+            with plain_arithmetic(stepper.flat.device), stepper.turn:
+                put_average(stepper, self.hidden, only_reads)
+            stepper.reduction.is_paused = True
+            yield
+        finally:
+            stepper.reduction.is_paused = False
+            with plain_arithmetic(stepper.flat.device), stepper.turn:
+                while self.hidden:
+                    put_back(stepper, self.hidden.pop())
+
+    @contextmanager
+    def _averaged_copies(self, copies: Sequence[Copy]) -> Iterator[None]:
+        with plain_arithmetic(self.stepper.flat.device):
+            changed = [] if self.stepper.is_closed else average_copies(self.stepper, copies)
+        try:
+            yield
+        finally:
+            with plain_arithmetic(self.stepper.flat.device):
+                for tensor, own in changed:
+                    tensor.copy_(own)
 
     def show(self, copies: Sequence[Copy]) -> None:
         with ExitStack() as stack:

@@ -14,7 +14,8 @@ from torch.optim import Optimizer
 from distsgd.algorithms.worker import Algorithm
 from distsgd.core import torch_names
 from distsgd.core.conf.checks import check_offload
-from distsgd.core.joined import Joined, joined
+from distsgd.core.joined import SPLIT, TAKES_PART, Joined, joined
+from distsgd.core.script_process import training_number
 from distsgd.core.survival import may_grow
 from distsgd.errors import require
 from distsgd.own_loop.auto.chooser import Auto, Chooser
@@ -31,15 +32,13 @@ from distsgd.own_loop.script.inner import Inner
 from distsgd.own_loop.script.probe import holds_a_copy
 from distsgd.own_loop.stepper import STEPPERS, Boundary, Stepper
 from distsgd.own_loop.steps import plain_arithmetic
-from distsgd.own_loop.storage import checkpoints
 from distsgd.own_loop.worker import LoopWorker
-from distsgd.participant.arguments import with_flags
 from distsgd.participant.at_place import AtPlace
-from distsgd.participant.average import Average
-from distsgd.participant.in_group import InGroup
 from distsgd.participant.participant import Participant
+from distsgd.split_batch.settings import Settings
 
 FLAGS = "topology", "compression", "offload", "detection_s", "timeout_s"  # `distsgd join --set` overrides these
+GUESSES = "model", "loader"  # these keys of `--set` name the variables of a plain script
 
 
 @dataclass(kw_only=True)
@@ -110,10 +109,7 @@ def build(owner: Optimizer, optimizers: Sequence[Optimizer], model: nn.Module, g
         others = None if launcher else other_arguments(given.worker, given.elastic, given.rank, given.workers)
         stepper.chooser = chooser = Chooser(stepper, auto, others) if auto else None
         loop = _membership(stepper, place, same, given.full_handover) if place else None
-        average = Average(stepper, loop)
-        saved = checkpoints.Subject(weakref.proxy(owner), stepper, loop, average.block)
-        company = AtPlace(loop, average, saved) if loop else InGroup(stepper, average)
-        participant = Participant(company, average, saved, chooser)
+        participant = AtPlace(owner, loop, chooser) if loop else Participant(owner, stepper, chooser)
         stepper.prepare(Boundary())
         if chooser and not place:
             chooser.advance()
@@ -123,11 +119,19 @@ def build(owner: Optimizer, optimizers: Sequence[Optimizer], model: nn.Module, g
 
 
 def _with_flags(given: Arguments, launcher: Joined) -> Arguments:
-    settings, *values = with_flags(
-        launcher, given.method, given.settings, **{key: getattr(given, key) for key in FLAGS}
-    )
-    worker = "node" if given.worker is None else given.worker
-    return replace(given, settings=settings, worker=worker, **dict(zip(FLAGS, values, strict=True)))
+    """Combine the arguments with the flags of `distsgd join`. Those of `--set` win."""
+    TAKES_PART[:] = [True]
+    training_number(launcher)
+    name = given.method if isinstance(given.method, str) else type(given.method).__name__
+    problem, remedy = f"the script itself asks for {name}", "leave out the flag, or change the script"
+    require(launcher.method in (None, name), "--method", launcher.method, problem, remedy)
+    merged = given.settings | {key: each for key, each in launcher.settings.items() if key not in GUESSES}
+    if name != AUTO and "total_steps" in launcher.settings:  # it may only say where a script of Accelerate ends
+        del merged["total_steps"]
+    ours = Settings._fields if launcher.batch == SPLIT else ["check"]
+    settings = {key: value for key, value in merged.items() if key not in ours}
+    named = {key: settings.pop(key) for key in FLAGS if key in settings}
+    return replace(given, settings=settings, worker="node" if given.worker is None else given.worker, **named)
 
 
 def _place(given: Arguments, launcher: Joined | None, first: Tensor) -> Place | None:

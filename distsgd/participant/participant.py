@@ -11,15 +11,17 @@ participant.finish()
 """
 
 import sys
+import weakref
 from collections.abc import Callable, Generator, Iterator, Sequence, Sized
 from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any, TypeVar
 
 from torch import Tensor
+from torch.optim import Optimizer
 
 from distsgd.core.accounting import all_reduce_bytes
-from distsgd.core.joined import SPLIT, joined
+from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.errors import LoopError, require
 from distsgd.own_loop.auto.chooser import Chooser
 from distsgd.own_loop.by_speed.pacing import NoPacing, Pacing
@@ -27,52 +29,55 @@ from distsgd.own_loop.data.sampler import SharedSampler
 from distsgd.own_loop.data.shares import Shares
 from distsgd.own_loop.diagnosis.short_runs import warn_if_too_short
 from distsgd.own_loop.elastic import handover
+from distsgd.own_loop.elastic.membership import ElasticLoop
 from distsgd.own_loop.mean_model.averaging import Copy
-from distsgd.own_loop.ranks.together import say
+from distsgd.own_loop.mean_model.finishing import finish_together
+from distsgd.own_loop.ranks.together import gather, say
+from distsgd.own_loop.stepper import Stepper
 from distsgd.own_loop.steps import Scaling, Steps, plain_arithmetic
 from distsgd.own_loop.storage import checkpoints, saving
 from distsgd.participant.average import Average
-from distsgd.participant.company import Company
 from distsgd.participant.plan import Phase, Plan, Stateful, Turn
 from distsgd.participant.processes import Processes
 from distsgd.split_batch.options import StepOptions
-from distsgd.split_batch.sampler import SplitSampling, terms_of
 from distsgd.split_batch.settings import Settings
-from distsgd.split_batch.shape import Shape, agreed_shape
 from distsgd.split_batch.split import Split
 
 T = TypeVar("T")
 
 
 class Participant:
-    """This machine's part in a training. All its processes call each method together."""
+    """This machine's part in a training. All its processes call each method together.
 
-    def __init__(self, company: Company, average: Average, saved: checkpoints.Subject, chooser: Chooser | None) -> None:
-        stepper = average.stepper
+    Here the workers share a process group, and so cannot fail. Those that meet at a place use the subclass `AtPlace`.
+    """
+
+    def __init__(
+        self, optimizer: Optimizer, stepper: Stepper, chooser: Chooser | None, loop: ElasticLoop | None = None
+    ) -> None:
         self.rank = stepper.worker.rank
         self.workers = max(stepper.worker.mesh.first_workers, self.rank + 1)  # without those that are added later
-        self.processes = Processes(stepper, company.local)
-        self._company = company
+        self._local = loop.local if loop else LocalGroup()
+        self.processes = Processes(stepper, self._local)
         self._heard_owner_at = -1  # the step of the last evaluation
-        self._average = average
-        self._saved = saved
+        self._average = Average(stepper, loop)
+        self._saved = checkpoints.Subject(weakref.proxy(optimizer), stepper, loop, self._average.block)
+        self._side = loop.handover.side if loop else None
         self._chooser = chooser
         self._stepper = stepper
         self._worker = stepper.worker
-        self._steps = Steps(stepper, is_audited=not stepper.worker.mesh.is_elastic)
-        self._pacing = Pacing(self._steps, loop) if (loop := stepper.worker.loop) else NoPacing()
+        self._steps = Steps(stepper)
+        self._pacing = Pacing(self._steps, paced) if (paced := stepper.worker.loop) else NoPacing()
         self._plan = Plan(total=None)
         self._turns: Generator[int] | None = None  # from the first `begin_step`
         self._begun: int | None = None  # the last step
         self._after_jump: list[Any] | None = None  # the states, while the framework catches up
-        self._loss: Tensor | None = None
         self._split: Split | None = None
-        self._is_dealt = False  # the step that has begun
         self._offer: Callable[[int], Iterator[int]] = self._pacing.offer
 
     @property
     def phase(self) -> Phase:
-        if self._worker.is_over or self._stepper.is_closed:
+        if self.is_over:
             return Phase.FINISHED if self._worker.is_over else Phase.LEFT
         if self._turns is None:
             return Phase.WAITING
@@ -87,17 +92,17 @@ class Participant:
     @property
     def is_left_out(self) -> bool:
         """Whether the others have gone on without this machine. `begin_step` joins them again."""
-        return self._company.is_left_out
+        return False
 
     @property
     def is_leaving(self) -> bool:
         """Whether a signal has asked this machine alone to exit."""
-        return self._company.is_leaving
+        return False
 
     @property
     def owner(self) -> int | None:
         """The rank of the machine whose script decides. With a growing batch there is none, because all are equal."""
-        return self._company.owner
+        return None
 
     @property
     def is_added(self) -> bool:
@@ -164,47 +169,38 @@ class Participant:
             split.expect(total)
             if self._turns is None and split.has_left:
                 split.needs_trial()  # such a loop takes none, but may have to stand by
-        with closing(self._company.steps(total, [*shared, *filter(None, [split])])) as steps:
+        with closing(self._begun_steps(total, [*shared, *filter(None, [split])])) as steps:
             for step in steps:
                 yield from self._offer(step)
                 if self._worker.step == step and not (split and (split.has_left or self._turns is not None)):
                     raise LoopError("the loop over steps() did not call step(); call it once for each step")
 
+    def _begun_steps(self, total: int, shared: Sequence[Stateful]) -> Generator[int]:
+        """Begin each step, and yield its number."""
+        while True:
+            self._average.check_training("steps()")
+            if self._worker.step >= total:
+                return
+            yield self._worker.step
+
     def split(self, terms: StepOptions, settings: Settings) -> Split:
         """Split the batch of each step among the machines. Call this before `begin`."""
-        require(not self._worker.loop, "by_speed", True, "is needless, as a split batch goes by speed", "leave it out")
-        self._split = self._company.split(terms, settings, self._chooser)
-        self._steps.take = self._split.take
-        return self._split
+        raise LoopError("a split batch needs machines that meet at a place; start the script with distsgd start")
 
     def begin(self, plan: Plan) -> None:
         self._plan = plan
-        self._company.adopt(plan)
+        warn_if_too_short(self._stepper, plan.total or 0)
 
     def begin_step(self) -> Turn:
         """Join the others or let them in, unless this step has begun. A jump has set the shared objects' states."""
         self.hide_average()
-        if (split := self._split) is None:
-            return self._enter_step()
-        while not (self._is_dealt and self.phase is Phase.COMPUTING):
-            self._is_dealt = False
-            if split.has_left and not self.is_over and split.needs_trial():
-                return Turn.TRIAL
-            if (turn := self._enter_step()) is not Turn.COMPUTE:
-                return turn
-            if split.needs_trial():
-                return Turn.TRIAL
-            self._is_dealt = split.begin_step()
-            self._begun = self._begun if self._is_dealt else None
-        return Turn.COMPUTE
+        return self._enter_step()
 
     def _enter_step(self) -> Turn:
         if self._after_jump is not None and not self.is_over:
             self._undo_catching_up()
         elif self.phase in (Phase.WAITING, Phase.BETWEEN_STEPS):
             before = self._worker.step
-            self._company.note_loss(self._loss)
-            self._loss = None
             self._turns = self._turns or self._all_steps()
             self._begun = next(self._turns, None)
             if self._begun != before:
@@ -220,8 +216,8 @@ class Participant:
         if self._after_jump is not None:
             handover.load_states(self._stepper, self._stateful, self._after_jump)
             self._after_jump = None
-        if self._company.side:
-            self._company.side.name_what_is_lost()
+        if self._side:
+            self._side.name_what_is_lost()
 
     def _all_steps(self) -> Generator[int]:
         for total in filter(None, [self._plan.total, sys.maxsize]):
@@ -230,7 +226,7 @@ class Participant:
     @property
     def _stateful(self) -> list[Stateful]:
         shared = [] if self.is_over else [*self._plan.shared, self._split]
-        return [each for each in (*shared, self._company.side) if each is not None]
+        return [each for each in (*shared, self._side) if each is not None]
 
     @contextmanager
     def idle(self) -> Iterator[Callable[[], None]]:
@@ -241,8 +237,7 @@ class Participant:
         is_finalizing = sys.is_finalizing  # a script may leave its loader open until Python has emptied the modules
 
         def undo() -> None:
-            for optimizer in self._stepper.inner.optimizers:
-                optimizer.zero_grad()
+            self._stepper.inner.zero_grad()
             self._worker.late.clipping.forget()
             handover.load_states(self._stepper, stateful, states)
             for each, value in statistics:
@@ -257,27 +252,14 @@ class Participant:
 
     def note_replay(self) -> None:
         """Show the others that the script does not hang, while it passes through steps that it has missed."""
-        self._company.note_replay()
 
     def sampler(self, data: Sized | int, batch_size: int, per_step: int, shuffle: bool) -> SharedSampler:
         self._average.check_training("sampler()")
-        is_first = not self.shares.is_used
         seed = self._worker.seed if shuffle else None
-        sampler = SharedSampler(self.shares, self._worker.mesh, data, batch_size, per_step, seed)
-        self._company.note_sampler(sampler, data, is_first)
-        if (launcher := joined()) and launcher.batch == SPLIT:
-            require(not self._split, "sampler()", ..., "was called twice", "keep the first one, or use --batch grow")
-            own = Shape(None, batch_size, per_step, self.processes.count)
-            shape = agreed_shape(own, launcher)
-            split = self.split(terms_of(shape, own, self.processes.are_sharded), Settings.of(launcher.settings))
-            sampling = SplitSampling(split, self._stepper, sampler)
-            sampler.split_by(sampling.batches, shape.samples, shape.accumulation, shape.processes)
-            self._offer = sampling.offer
-        return sampler
+        return SharedSampler(self.shares, self._worker.mesh, data, batch_size, per_step, seed)
 
     def draw_alike(self, is_alike: bool) -> None:
         """Give this machine the same random numbers as the others, or its own. Inside a step they stay its own."""
-        self._company.draw_alike(is_alike and self.phase is not Phase.COMPUTING)
 
     # -- one step ------------------------------------------------------------------------------------------------------
 
@@ -294,8 +276,6 @@ class Participant:
 
     def note_loss(self, loss: object) -> None:
         """Add the loss of one backward pass, for `distsgd status`."""
-        if isinstance(loss, Tensor):
-            self._loss = loss.detach() if self._loss is None else self._loss + loss.detach()
 
     def drop_batch(self) -> None:
         """Call this in place of the last backward pass. If the method averages gradients, this gets the others'."""
@@ -323,7 +303,6 @@ class Participant:
     def _check_step(self, call: str, has_scaler: bool) -> None:
         self._average.check_training(call)
         self._pacing.check_step()
-        self._company.check_step(has_scaler)
 
     # -- between steps -------------------------------------------------------------------------------------------------
 
@@ -364,7 +343,11 @@ class Participant:
 
     def gather(self, value: Any) -> dict[int, Any]:
         """Return the JSON value of each machine that comes here, by rank."""
-        return {self.rank: value} if self.is_over else self._waiting(partial(self._company.gather, value))
+        return {self.rank: value} if self.is_over else self._waiting(partial(self._gather, value))
+
+    def _gather(self, value: Any) -> dict[int, Any]:
+        values = gather(self._stepper, value)
+        return {worker: values[row[0]] for worker, row in enumerate(self._worker.mesh.rows)}
 
     def of_owner(self, value: T) -> T:
         """Return the owner's JSON value, or this machine's if the owner does not come here."""
@@ -393,11 +376,15 @@ class Participant:
         if may_end and self._heard_owner_at == self._worker.step:  # so that no added machine begins another step
             is_wanted = self.of_owner(bool(is_wanted))
             self._heard_owner_at = -1
-        return self._company.request_stop(is_wanted, may_end)
+        return self._do_all_stop(is_wanted, may_end)
+
+    def _do_all_stop(self, is_wanted: bool, may_end: bool) -> bool:
+        """In a process group, the framework tells all processes the same."""
+        return is_wanted
 
     def stats(self) -> dict[str, float]:
         worker = self._worker
-        workers = self._company.workers
+        workers = self._saved.loop.workers if self._saved.loop else worker.size
         worker.clock.now()  # counts the waits that a GPU has not reached yet
         return {
             "steps": worker.step,
@@ -422,7 +409,8 @@ class Participant:
 
     def restore(self, state: saving.Saved) -> None:
         self._average.check_training("load_state_dict()")
-        self._company.check_loading()
+        if self._saved.loop and self._saved.loop.has_begun:
+            raise LoopError("load_state_dict() would override the state of the living workers; call it before steps()")
         self._meet("load_state_dict()")
         with plain_arithmetic(self._stepper.flat.device):
             saving.load(self._stepper, state, stands_for_all=self._worker.mesh.is_elastic)
@@ -456,15 +444,18 @@ class Participant:
                 self._stepper.watch.meet("finish()")
         if self._split:
             self._split.finish()
-        self._company.finish(copies)
+        self._end_training(copies)
         if not has_moved_on:  # or the script may already have seeded its next training
             self.draw_alike(True)
+
+    def _end_training(self, copies: Sequence[Copy]) -> None:
+        finish_together(self._stepper, copies)
 
     def _leave_loop(self, turns: Generator[int], as_it_is: bool) -> None:
         if not as_it_is:
             self.hide_average()
         is_edited = self._average.edited_at == self._worker.step
-        if not self.is_over and self._company.local.largest(as_it_is or is_edited)[0]:
+        if not self.is_over and self._local.largest(as_it_is or is_edited)[0]:
             self._average.keep()
         if not as_it_is:
             self._undo_catching_up()
@@ -472,7 +463,6 @@ class Participant:
 
     def report_end(self) -> None:
         """Tell `distsgd join` that the script may be done, and let its exit code decide. The others train on."""
-        self._company.report_end()
 
     def close(self) -> None:
         """Leave without finishing, so that the others need not wait. After a signal, this saves first."""

@@ -78,7 +78,7 @@ def until_return(optimizer, folder, is_culprit, *shared):
     end, deadline_s, life = folder / "end", time.monotonic() + 120, None
     for step in optimizer.steps(10**6, *shared):
         assert time.monotonic() < deadline_s
-        transport = optimizer._participant._company.loop.transport
+        transport = optimizer._participant._loop.transport
         if is_culprit and transport is not (life := life or transport) and not end.is_symlink():
             end.symlink_to(str(step + 12))
         if end.is_symlink() and step >= int(end.readlink().name):

@@ -34,7 +34,7 @@ def returning(folder, settings):
     inner = torch.optim.AdamW(model.parameters(), fused=True)
     optimizer = DistributedOptimizer(inner, model, period=2, elastic=folder, timeout_s=60, **settings)
     for step in optimizer.steps(40):
-        team = optimizer._participant._company.loop.transport.membership
+        team = optimizer._participant._loop.transport.membership
         if step == 4:
             team.close() if rank else wait_for_newcomer(team)
         time.sleep(0.3 * (len(team.view.members) == 1))

@@ -211,7 +211,7 @@ def test_a_worker_that_has_left_after_a_signal_still_uploads(url):
     with pytest.raises(InterruptedError):  # noqa: PT012
         for step in optimizer.steps(5):
             signal.raise_signal(signal.SIGINT)
-            team = optimizer._participant._company.loop.transport.membership
+            team = optimizer._participant._loop.transport.membership
             team._check_wait(timing.HURRIED_S + 1, "a mean")
             assert not team.is_member
             train(model, optimizer, [step], [0])

@@ -200,7 +200,7 @@ class Training:
                 self.world.sleep(lasts_s)
             case Fault("NaN"):
                 weights.grad[0] = torch.nan
-        membership, was_sound = optimizer._participant._company.loop.transport.membership, weights.grad.isfinite().all()
+        membership, was_sound = optimizer._participant._loop.transport.membership, weights.grad.isfinite().all()
         optimizer.step()
         optimizer.zero_grad()
         assert weights.isfinite().all() or not was_sound, "it has got another worker's NaN"
@@ -210,7 +210,7 @@ class Training:
     def finish(self, optimizer, weights):
         optimizer.finish()
         self.models[optimizer.rank] = checksum(weights.detach())
-        self.leaders += [optimizer.rank] * optimizer._participant._company.loop.has_led
+        self.leaders += [optimizer.rank] * optimizer._participant._loop.has_led
         self.world.note(f"worker {optimizer.rank} ends with the model {self.models[optimizer.rank]}")
 
     def _suffer(self, fault):

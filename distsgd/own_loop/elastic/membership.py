@@ -302,6 +302,11 @@ class ElasticLoop:
     def _must_go(self) -> bool:
         return bool(self.notices.held or self.place.must_exit or (self._leading and self._leading.has_ended))
 
+    def end_steps(self) -> None:
+        """Tell the others that this worker has taken its last step, so that they expect it at no later meeting."""
+        self.lifecycle.end()
+        meetings.announce_end(self.lifecycle.membership, self.worker.step)
+
     def finish(self, copies: Sequence[Tensor] = (), sent_away: Sequence[int] = ()) -> None:
         """Complete the last round among those who are present. All take the model that the first of them writes."""
         stepper, worker = self.stepper, self.worker
@@ -309,8 +314,7 @@ class ElasticLoop:
         if (transport := self.transport or self._enter()) is None:
             return
         worker.peers, self._received = PresentPeers(transport), None
-        self.lifecycle.end()
-        meetings.announce_end(transport.membership, worker.step)
+        self.end_steps()
         final = final_state.complete(stepper, self.handover.side, loaded, names_weights=self.place.joined is not None)
         final |= {"settings": self.settings, "total": self._total, "copies": [*copies]}
         members = transport.membership.view.members

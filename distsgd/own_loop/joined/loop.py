@@ -5,11 +5,11 @@ So a script that saves nothing can still be stopped and continued. All processes
 
 import os
 import threading
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, ExitStack, suppress
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from enum import IntEnum
 from pathlib import Path
-from typing import NamedTuple, NoReturn
+from typing import NoReturn
 
 from distsgd.core.elastic import seats
 from distsgd.core.elastic.last_step import is_last
@@ -18,15 +18,13 @@ from distsgd.core.files import read_json, write_json
 from distsgd.core.joined import LONGEST_ERROR, Joined, Outcome, noting_refusals
 from distsgd.core.script_process import exit_unfinished
 from distsgd.errors import ConfigError, LoopError
-from distsgd.own_loop.elastic import meetings
 from distsgd.own_loop.elastic.flags import Flags
-from distsgd.own_loop.elastic.handover import Stateful
 from distsgd.own_loop.elastic.membership import ElasticLoop
 from distsgd.own_loop.joined import description, saved_model
 from distsgd.own_loop.joined.progress import Progress
 from distsgd.own_loop.joined.reporting import FILE_LAG_S, Reporter
 from distsgd.own_loop.joined.sending import Sender
-from distsgd.own_loop.storage.checkpoints import newest_step
+from distsgd.own_loop.storage import checkpoints
 
 FIRST_SAVE_S = 10.0  # after the first step. Each later pause is four times as long, up to --save-every
 FIRST_RETRY_S = 2.0  # after a failed save that keeps the script from exiting. Later pauses double
@@ -41,19 +39,11 @@ class Order(IntEnum):
     STOP = 2  # with all others
 
 
-class Calls(NamedTuple):
-    """The ways to save, load and average the training."""
-
-    save: Callable[[Path, Sequence[Stateful], bool], str | None]
-    load: Callable[[Path, Sequence[Stateful]], bool]
-    averaged: Callable[[], AbstractContextManager[None]]
-
-
 class JoinedLoop:
     """A training's side of `distsgd join`. It never exits with steps that are on no disk."""
 
-    def __init__(self, loop: ElasticLoop, joined: Joined, calls: Calls) -> None:
-        self.loop, self.joined, self.calls, self.worker = loop, joined, calls, loop.worker
+    def __init__(self, loop: ElasticLoop, joined: Joined, saved: checkpoints.Subject) -> None:
+        self.loop, self.joined, self.saved, self.worker = loop, joined, saved, loop.worker
         self.progress, self.folder = Progress(loop.stepper), joined.checkpoint / loop.training.folder
         self.reporter = Reporter(loop, joined)
         self._described: dict[str, str] = {}
@@ -62,7 +52,7 @@ class JoinedLoop:
         self._retry_s = FIRST_RETRY_S
         self._save_at_s = self._retry_at_s = float("-inf")
         self._look_at_s = float("-inf")
-        self._sender = Sender(loop, calls.averaged)
+        self._sender = Sender(loop, saved.averaged)
         self.on_stop: Callable[[], None] | None = None  # writes a framework's own checkpoint of the average
         self.wish_to_save = threading.Event()
         loop.save_by_s = None
@@ -88,12 +78,12 @@ class JoinedLoop:
         length = {} if step else {"number of steps": total}  # a script that resumes may begin in a later epoch
         self._described = description.described(length | loop.settings, loop.shared) | self._described
         has_finished = bool(loop.kept and loop.kept.exists)
-        saved_step = loop.local.of_first(newest_step(self.folder))
+        saved_step = loop.local.of_first(checkpoints.newest_step(self.folder))
         if has_finished or saved_step > 0:
             self._name_changes(has_finished)
         wins_tie = saved_step == step and self.on_stop is not None  # on a shared disk, the script's may be another's
         is_newer = not has_finished and loop.local.of_first(not step or saved_step > step or wins_tie)
-        if is_newer and self.calls.load(self.folder, loop.shared) and self.worker.step:
+        if is_newer and checkpoints.load(self.saved, self.folder, loop.shared) and self.worker.step:
             loop.peer.say(f"has its checkpoint of step {self.worker.step} in {self.folder}")
         if saved_step > 0:
             self.reporter.facts |= {"saved_step": saved_step, "saved_at": self.folder.stat().st_mtime}
@@ -175,9 +165,7 @@ class JoinedLoop:
         loop = self.loop
         loop.peer.say(f"saves step {self.worker.step} into {self.folder}, and stops")
         is_saved = self._save(self.on_stop)
-        loop.lifecycle.end()
-        # A machine that has waited for this step's order is at a later meeting, and must not expect this one there.
-        meetings.announce_end(loop.lifecycle.membership, self.worker.step)
+        loop.end_steps()  # a machine that has waited for this step's order is at a later meeting, and must not wait
         while not (holders := self._who_has(is_saved)):
             self.reporter.facts["is_stuck"] = True
             env.sleep(self._hold())
@@ -257,8 +245,8 @@ class JoinedLoop:
         """
         with ExitStack() as shown:
             try:
-                shown.enter_context(self.calls.averaged())
-                problem = self.calls.save(self.folder, self.loop.shared, False)
+                shown.enter_context(self.saved.averaged())
+                problem = checkpoints.save(self.saved, self.folder, self.loop.shared, False)
             except (LoopError, ConfigError) as error:
                 self.loop.peer.say(f"COULD NOT SAVE: {error}")
                 return self._report_save(str(error)[:LONGEST_ERROR])

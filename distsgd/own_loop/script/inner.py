@@ -204,6 +204,10 @@ class Inner:
                     gradient.mul_(factor)
         return result
 
+    def zero_grad(self) -> None:
+        for optimizer in self.optimizers:
+            optimizer.zero_grad()
+
     def forget(self) -> None:
         for optimizer in self.optimizers:
             if isinstance(optimizer, optim.Adagrad):  # it creates its state only once, in its constructor
