@@ -11,6 +11,7 @@ import contextlib
 import warnings
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
+from weakref import WeakSet
 
 from torch import Tensor, nn
 
@@ -26,14 +27,13 @@ from distsgd.own_loop.gradients.reduction import Reduction
 from distsgd.own_loop.gradients.wrappers import Wrappers
 from distsgd.own_loop.method import Method
 from distsgd.own_loop.ranks.watch import NoWatch, Watch, log
-from distsgd.own_loop.registry import Registry
 from distsgd.own_loop.script.fingerprints import checksum, same_bits
 from distsgd.own_loop.script.flat_model import local
 from distsgd.own_loop.script.pickles import hiding_hooks
 from distsgd.own_loop.storage.earlier_rule import continuing
 from distsgd.own_loop.worker import Backward, LoopWorker
 
-STEPPERS: "Registry[Stepper]" = Registry()
+STEPPERS: WeakSet[Stepper] = WeakSet()
 PLAIN = {int, float, bool, str, type(None)}
 
 
@@ -101,7 +101,7 @@ def _notice_saving(module: nn.Module, *_: object) -> None:
 
 
 class Stepper:
-    def __init__(self, method: Method, worker: LoopWorker, wrappers: Sequence[Any] | None = None) -> None:
+    def __init__(self, method: Method, worker: LoopWorker, wrappers: Sequence[Any]) -> None:
         self.method, self.worker, self.inner, self.flat = method, worker, worker.inner, worker.inner.flat
         layout = worker.mesh
         self.watch = NoWatch() if layout.watched is None else Watch(layout.watched, method.synchronous)

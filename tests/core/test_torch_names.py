@@ -58,7 +58,7 @@ OPTIONAL = {  # the code has a fallback for these, or only recognizes them. An o
     "torch.distributed._composable": "_get_registry",
     "torch.distributed.tensor.DTensor": "_local_tensor",
     "torch.distributed.fsdp.FSDPModule": "_get_fsdp_state",
-    "torch.distributed.fsdp._fully_shard._fsdp_state": "_fsdp_param_group _fsdp_param_groups",
+    "torch.distributed.fsdp._fully_shard._fsdp_state": "_fsdp_param_groups",
     "torch.distributed.fsdp._fully_shard._fsdp_param": "_sharded_param_data",
 }
 UNSEEN = {"_optimizer_step_pre_hooks", "_optimizer_step_post_hooks"}  # the code builds these names from parts

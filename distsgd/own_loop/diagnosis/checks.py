@@ -214,10 +214,6 @@ def memory_format(parameters: Sequence[Tensor]) -> str:
     return f"{len(orders)} weights in an order such as channels_last ({zlib.crc32(repr(orders).encode()):08x})"
 
 
-def workers_differ(flat: FlatModel, layout: Layout) -> bool:
-    return bool(_differing([flat.read()], layout, _counterparts(flat, layout)))
-
-
 def _differing(tensors: Sequence[Tensor], layout: Layout, ranks: Sequence[int]) -> list[Tensor]:
     """Return the tensors that are not the same on these ranks. Only checksums are sent, because links may be slow."""
     sums = layout.gather([*map(fingerprint, tensors)])
@@ -246,4 +242,4 @@ def check_first_step(flat: FlatModel, layout: Layout) -> None:
     require(device == flat.device, "model", ..., f"was moved from {flat.device} to {device}", remedy)
     problem = "got different weights on different ranks before the first step"
     remedy += ", and do not change weights in a forward or backward pass, as Embedding(max_norm=) does"
-    require(not workers_differ(flat, layout), "model", ..., problem, remedy)
+    require(not _differing([flat.read()], layout, _counterparts(flat, layout)), "model", ..., problem, remedy)

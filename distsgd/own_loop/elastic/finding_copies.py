@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from torch import Tensor, nn
 from torch.optim import Optimizer
 
-from distsgd.own_loop.script.flat_model import FlatModel, local
+from distsgd.own_loop.script.flat_model import FlatModel, local, saved_buffers
 
 DEPTH = 3  # as in self.ema.shadow_params
 MOST_ITEMS = 16
@@ -89,13 +89,7 @@ def _tensors_in(value: Any, most: int) -> list[Tensor]:
 
 
 def _buffers_of(value: Any) -> list[Tensor]:
-    """Those that a `state_dict` leaves out are caches."""
-    return [
-        buffer
-        for module in (value.modules() if issubclass(type(value), nn.Module) else ())
-        for name, buffer in module.named_buffers(recurse=False)
-        if name not in getattr(module, "_non_persistent_buffers_set", ())
-    ]
+    return [buffer for _, _, buffer in saved_buffers(value)] if issubclass(type(value), nn.Module) else []
 
 
 def _address(tensor: Tensor) -> int:

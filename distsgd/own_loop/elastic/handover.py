@@ -2,7 +2,7 @@
 
 import copy
 from collections.abc import Sequence
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeGuard
 
 import numpy as np
 from torch import nn
@@ -43,34 +43,6 @@ def plain_numbers(state: Any) -> Any:
     return tree_map_only(np.generic, lambda number: number.item(), state)
 
 
-def pack(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Stateful], is_light: bool = False) -> State:
-    """Return this worker's state without copying it. A light one leaves the receiver its own optimizer's state."""
-    boundary, algorithm = stepper.boundary("steps()"), stepper.method.algorithm
-    state = snapshot.capture(transport, algorithm, boundary.state, boundary.steps, stepper.exchanges, is_light)
-    x = None if "vectors" in state else boundary.equal_to(own_weights(stepper).x)
-    objects = *stepper.inner.optimizers, *scalers.without(shared)
-    states = [each.state_dict() for each in objects]
-    states = [
-        own | {"state": {}} if _stays(stepper, each, is_light) else own
-        for each, own in zip(objects, states, strict=True)
-    ]
-    return (
-        rules_of(stepper)
-        | state
-        | {
-            "is_light": is_light,
-            "weights": (x, stepper.flat.statistics()),
-            "states": without_mesh(plain_numbers(states)),
-            "on_gpu": [*map(on_gpu, objects, states)],
-            "scalers": [each.state_dict() for each in scalers.enabled(shared)],
-            "strays": [each.detach() for each in stepper.reduction.wrappers.strays()],  # DDP would keep them equal
-            "buffers_are_due": stepper.reduction.buffers.are_due,
-            ORIGIN: stepper.worker.origin,
-        }
-        | ({"floor": stepper.shares.floor} if stepper.shares.is_used else {})
-    )
-
-
 class Handover:
     """What the `Lifecycle` needs of a user's loop. `settings` must be the same on all workers."""
 
@@ -81,13 +53,33 @@ class Handover:
         self.ownership: Ownership | None = None
 
     def state(self, is_light: bool = False) -> State:
-        transport = self.stepper.reduction.transport
+        """Return this worker's state without copying it. A light one leaves the receiver its own optimizer's state."""
+        stepper, transport = self.stepper, self.stepper.reduction.transport
         assert transport is not None
-        self.stepper.settle()
-        state = pack(self.stepper, transport, self.shared, is_light)
-        weights = *state["weights"], self.side.changed_frozen()
-        state |= {"owner": self.ownership.rank} if self.ownership else {}
-        return state | {"weights": weights, "side": self.side.state_dict(), "settings": self.settings}
+        stepper.settle()
+        boundary, algorithm = stepper.boundary("steps()"), stepper.method.algorithm
+        state = snapshot.capture(transport, algorithm, boundary.state, boundary.steps, stepper.exchanges, is_light)
+        x = None if "vectors" in state else boundary.equal_to(own_weights(stepper).x)
+        states = [
+            each.state_dict() | {"state": {}} if self._stays(each, is_light) else each.state_dict()
+            for each in self._objects
+        ]
+        return {
+            **self.rules(),
+            **state,
+            "is_light": is_light,
+            "weights": (x, stepper.flat.statistics(), self.side.changed_frozen()),
+            "states": without_mesh(plain_numbers(states)),
+            "on_gpu": [*map(on_gpu, self._objects, states)],
+            "scalers": [each.state_dict() for each in scalers.enabled(self.shared)],
+            "strays": [each.detach() for each in stepper.reduction.wrappers.strays()],  # DDP would keep them equal
+            "buffers_are_due": stepper.reduction.buffers.are_due,
+            ORIGIN: stepper.worker.origin,
+            **({"floor": stepper.shares.floor} if stepper.shares.is_used else {}),
+            **({"owner": self.ownership.rank} if self.ownership else {}),
+            "side": self.side.state_dict(),
+            "settings": self.settings,
+        }
 
     def light_state(self) -> State:
         return self.state(is_light=True)
@@ -96,7 +88,7 @@ class Handover:
         return own_weights(self.stepper)[:2]
 
     def rules(self) -> State:
-        return rules_of(self.stepper)
+        return {AUTO: self.stepper.chooser and self.stepper.chooser.state(), "method": self.stepper.method.description}
 
     def method_in(self, rules: State) -> tuple[Any, Compression | None]:
         chooser = self.stepper.chooser
@@ -109,74 +101,61 @@ class Handover:
         state = self.stepper.boundary("steps()").state
         return {"x": self.stepper.flat.read()} if state is None else vectors_of(state)
 
+    @property
+    def _objects(self) -> list[Stateful]:
+        return [*self.stepper.inner.optimizers, *scalers.without(self.shared)]
 
-def rules_of(stepper: Stepper) -> State:
-    return {AUTO: stepper.chooser and stepper.chooser.state(), "method": stepper.method.description}
+    def _stays(self, each: Stateful, is_light: bool) -> bool:
+        """Torch's optimizers can go on from any state of their own. Another one may hold weights, or a schedule."""
+        return is_light and any(each is own and is_torchs(own) for own in self.stepper.inner.optimizers)
 
+    def make_room(self, is_light: bool) -> None:
+        """Drop the gradients, the method's state and whatever else `adopt` replaces instead of overwriting it."""
+        self.stepper.release()
+        self.drop_gradients()
+        for each in self._objects:
+            if _loads_like_torch(each) and not self._stays(each, is_light):  # another might copy into the old state
+                each.state.clear()
 
-def _stays(stepper: Stepper, each: Stateful, is_light: bool) -> bool:
-    """Torch's optimizers can go on from any state of their own. Another one may hold weights, or a schedule."""
-    return is_light and any(each is own and is_torchs(own) for own in stepper.inner.optimizers)
+    def drop_gradients(self) -> None:
+        self.stepper.reduction.reset()  # its buckets hold them
+        self.stepper.flat.swap_gradients([None] * len(self.stepper.flat.parameters))
 
-
-def make_room(stepper: Stepper, shared: Sequence[Stateful], is_light: bool = False) -> None:
-    """Drop the gradients, the method's state and whatever else `adopt` replaces instead of overwriting it."""
-    stepper.release()
-    drop_gradients(stepper)
-    for each in (*stepper.inner.optimizers, *shared):
-        if _stays(stepper, each, is_light):
-            continue
-        if isinstance(each, Optimizer) and type(each).load_state_dict is Optimizer.load_state_dict:
-            each.state.clear()  # another loader might copy into the old state
-
-
-def drop_gradients(stepper: Stepper) -> None:
-    stepper.reduction.reset()  # its buckets hold them
-    stepper.flat.swap_gradients([None] * len(stepper.flat.parameters))
-
-
-def adopt(
-    stepper: Stepper,
-    transport: ElasticTransport,
-    shared: Sequence[Stateful],
-    saved: State,
-    feedback: dict[str, Memory] | None = None,
-) -> None:
-    """Continue from a state that `pack` has returned. This takes its tensors, and removes them from `saved`.
-
-    The error `feedback` is this worker's own.
-    """
-    _check_strays(stepper, len(saved["strays"]))
-    if stepper.chooser:
-        stepper.chooser.restore(saved[AUTO])
-    stepper.continue_training(saved.get("method", ""))
-    transport.membership.step = saved["counters"][0]
-    is_light, worker = saved.get("is_light", False), stepper.worker
-    is_unfit = worker.faults.is_spoiled or worker.origin != saved.get(ORIGIN, 0)
-    if is_light and (is_unfit or stepper.method.declares("momentum", "reset")):
-        stepper.inner.forget()
-    stepper.worker.origin = transport.membership.activity.origin = saved.get(ORIGIN, 0)
-    stepper.worker.saved_with = None
-    weights = Weights(*saved.pop("weights"))
-    if "vectors" in saved:
-        weights = weights._replace(x=saved["vectors"]["x"])
-    weights.put_into(stepper.flat)
-    for stray, value in zip(stepper.reduction.wrappers.strays(), saved.pop("strays"), strict=True):
-        stray.copy_(value)
-    stepper.reduction.buffers.are_due = saved["buffers_are_due"]
-    for scaler, scale in zip(scalers.enabled(shared), saved["scalers"], strict=False):
-        scaler.load_state_dict(scale)
-    objects = *stepper.inner.optimizers, *scalers.without(shared)
-    states = with_mesh(saved.pop("states"), stepper.flat.parameters[0])
-    for each, own, paths in zip(objects, states, saved.get("on_gpu", [()] * len(objects)), strict=True):
-        kept = dict(each.state) if isinstance(each, Optimizer) and _stays(stepper, each, is_light) else {}
-        _load(each, placed(each, with_own_switches(each, own), stepper.flat.device, paths))
-        if kept and isinstance(each, Optimizer):
-            each.state.update(kept)
-    del states
-    state = snapshot.restore(transport, stepper.method.algorithm, saved, weights.x)
-    del weights
-    stepper.start(Boundary(state, feedback, stepper.worker.step))
+    def adopt(self, transport: ElasticTransport, saved: State, feedback: dict[str, Memory] | None) -> None:
+        """Continue from a `state`. This takes its tensors out of `saved`. The error `feedback` is this worker's own."""
+        stepper, worker = self.stepper, self.stepper.worker
+        stepper.reduction.reset()
+        self.side.load_state_dict(saved.pop("side"))
+        _check_strays(stepper, len(saved["strays"]))
+        if stepper.chooser:
+            stepper.chooser.restore(saved[AUTO])
+        stepper.continue_training(saved["method"])
+        transport.membership.step = saved["counters"][0]
+        is_light = saved["is_light"]
+        is_unfit = worker.faults.is_spoiled or worker.origin != saved[ORIGIN]
+        if is_light and (is_unfit or stepper.method.declares("momentum", "reset")):
+            stepper.inner.forget()
+        worker.origin = transport.membership.activity.origin = saved[ORIGIN]
+        worker.saved_with = None
+        weights = Weights(*saved.pop("weights"))
+        if "vectors" in saved:
+            weights = weights._replace(x=saved["vectors"]["x"])
+        weights.put_into(stepper.flat)
+        for stray, value in zip(stepper.reduction.wrappers.strays(), saved.pop("strays"), strict=True):
+            stray.copy_(value)
+        stepper.reduction.buffers.are_due = saved["buffers_are_due"]
+        for scaler, scale in zip(scalers.enabled(self.shared), saved["scalers"], strict=False):
+            scaler.load_state_dict(scale)
+        states = with_mesh(saved.pop("states"), stepper.flat.parameters[0])
+        for each, own, paths in zip(self._objects, states, saved["on_gpu"], strict=True):
+            kept = dict(each.state) if isinstance(each, Optimizer) and self._stays(each, is_light) else {}
+            _load(each, placed(each, with_own_switches(each, own), stepper.flat.device, paths))
+            if kept and isinstance(each, Optimizer):
+                each.state.update(kept)
+        del states
+        state = snapshot.restore(transport, stepper.method.algorithm, saved, weights.x)
+        del weights
+        stepper.start(Boundary(state, feedback, worker.step))
 
 
 def _check_strays(stepper: Stepper, theirs: int) -> None:
@@ -188,11 +167,15 @@ def _check_strays(stepper: Stepper, theirs: int) -> None:
         raise ConfigError("model", ..., problem, remedy)
 
 
+def _loads_like_torch(each: Stateful) -> TypeGuard[Optimizer]:
+    return isinstance(each, Optimizer) and type(each).load_state_dict is Optimizer.load_state_dict
+
+
 def _load(each: Stateful, state: Any) -> None:
     """Torch would replace an optimizer's groups, but the script may have kept one to set its learning rate."""
-    groups = each.param_groups if isinstance(each, Optimizer) else []
+    groups = each.param_groups if _loads_like_torch(each) else []
     each.load_state_dict(state)
-    if isinstance(each, Optimizer) and type(each).load_state_dict is Optimizer.load_state_dict:
+    if _loads_like_torch(each):
         for group, loaded in zip(groups, map(dict, each.param_groups), strict=True):
             group.clear()
             group.update(loaded)

@@ -398,7 +398,7 @@ class ElasticLoop:
         check = partial(fitting.check_member, peer)
         origin = None if self._last_step is not None else worker.origin  # a former member belongs here anyway
         if is_filled and self.lifecycle.catching_up:  # catching up needs their room
-            handover.drop_gradients(stepper)
+            self.handover.drop_gradients()
         saved_with = None if stepper.was_loaded else worker.saved_with
         keeps_feedback = stepper.method.steps_ahead and not (self.has_begun or faults.is_spoiled)
         feedback = stepper.boundary("steps()").left_out if keeps_feedback else None
@@ -435,9 +435,6 @@ class ElasticLoop:
             starts.report_older_start(membership, state["counters"][0])
             starts.report_repeated_steps(membership, training.earlier, earlier, state)
         self._check(state["settings"])
-        if "side" not in state:
-            stepper.close()
-            raise ConfigError("distsgd", ..., "the other workers run an earlier release", "install the same on all")
         if state["counters"][0] < worker.step - 1:  # an excluded worker may end one step alone
             text = "distsgd: %s goes back from step %d to step %d, because the others train on from there"
             log.warning(text, peer.title, worker.step, state["counters"][0])
@@ -446,9 +443,7 @@ class ElasticLoop:
             feedback = None
         if self.ownership and not begins_together:
             self.ownership.rank = state.get("owner", self.ownership.rank)
-        stepper.reduction.reset()
-        self.handover.side.load_state_dict(state.pop("side"))
-        handover.adopt(stepper, transport, self.shared, state, feedback)
+        self.handover.adopt(transport, state, feedback)
         if self._leading:
             self._leading.begin_life(transport)
 
@@ -459,7 +454,7 @@ class ElasticLoop:
 
     def _make_room(self) -> None:
         follower = self.lifecycle.follower
-        handover.make_room(self.stepper, self.shared, is_light=follower is not None and follower.is_light)
+        self.handover.make_room(is_light=follower is not None and follower.is_light)
 
     def _come_late(self) -> None:
         """Take the final model. If the place was emptied meanwhile, look for the training of the others instead."""
@@ -484,7 +479,7 @@ class ElasticLoop:
         stepper = self.stepper
         fallback = own if self.transport and self.transport.membership.is_member else None
         self._leave()
-        handover.drop_gradients(stepper)  # the final model needs their room
+        self.handover.drop_gradients()  # the final model needs their room
         read = partial(training.read_final, self._shard, own)
         try:
             final = self._patiently(read) if fallback is None else read()

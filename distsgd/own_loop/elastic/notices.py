@@ -27,14 +27,9 @@ class Notices:
         self.always_saves = False  # the handlers are a framework's, and not the script's own decision
         self.is_patient = False  # a second signal waits for the save too, as under `distsgd join`
         self.was_delivered = False  # a handler has got a signal, and has let the script go on
-        self._number = 0  # of the signal that is held
+        self.held = 0  # the signal that this process holds
         self._handlers: dict[int, Any] = {}  # the script's
         self._holds_in: int | None = None  # a forked child has another pid
-
-    @property
-    def held(self) -> int:
-        """The signal that this process holds, or 0."""
-        return self._number
 
     def is_resumed_from(self, folder: str | os.PathLike[str]) -> bool:
         return self.resumes_from is not None and Path(folder) == Path(self.resumes_from)
@@ -46,11 +41,11 @@ class Notices:
         goes_on = False
         try:
             yield
-            goes_on = self.is_patient and not self._number and not self.lifecycle.worker.is_over
+            goes_on = self.is_patient and not self.held and not self.lifecycle.worker.is_over
         finally:
-            if not self._number:  # from here on, a first signal acts at once
+            if not self.held:  # from here on, a first signal acts at once
                 self._holds_in = None
-            number = self._number
+            number = self.held
             try:
                 if number and self.lifecycle.transport and self.lifecycle.membership.local.size == 1:
                     self._insist(number, save)  # the signal may have ended its loader, and so its loop
@@ -71,7 +66,7 @@ class Notices:
         try:
             yield
         finally:
-            number = self._number
+            number = self.held
             self._let_go()
             if number:
                 env.raise_signal(number)
@@ -120,15 +115,15 @@ class Notices:
         transport = self.lifecycle.transport
         is_member = transport is not None and transport.membership.stage >= Stage.MEMBER
         is_held = self._holds_in == os.getpid()
-        if is_held and self.is_patient and (self._number or (self.saved and not is_member)):
-            self._number = self._number or number
+        if is_held and self.is_patient and (self.held or (self.saved and not is_member)):
+            self.held = self.held or number
             return
-        if self._number or not is_held or not is_member:
+        if self.held or not is_held or not is_member:
             self._release()
             _act(self._handlers[number], number, frame)
             return
         assert transport is not None
-        self._number, transport.membership.is_hurried = number, True
+        self.held, transport.membership.is_hurried = number, True
         if callable(env.handler_of(signal.SIGCHLD)):  # a DataLoader's would raise an error in the middle of the step
             self._replace(signal.SIGCHLD, _ignore)
         name = signal.Signals(number).name
@@ -136,7 +131,7 @@ class Notices:
         transport.membership.settings.say_soon(f"has got {name}, and ends its step first{second}")
 
     def _release(self) -> None:
-        self._number = 0
+        self.held = 0
         self._put_back(signal.SIGCHLD, _ignore)
         if self.lifecycle.transport is not None and self.lifecycle.membership.is_member:
             self.lifecycle.membership.is_hurried = False

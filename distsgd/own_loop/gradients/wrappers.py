@@ -21,11 +21,10 @@ from distsgd.core import torch_names
 from distsgd.errors import ConfigError, require
 from distsgd.own_loop.gradients import uneven
 from distsgd.own_loop.gradients.guarded_reducer import GuardedReducer
-from distsgd.own_loop.registry import Registry
 
 REPLACED = {"_pre_forward": "before", "_post_forward": "after", "join_hook": "join_hook"}
 """The wrapper's methods, and those of `Gate` that replace them. Hooks would miss `forward(x)` and `replicate`."""
-LIVING: "Registry[Wrappers]" = Registry()
+LIVING: weakref.WeakSet[Wrappers] = weakref.WeakSet()
 
 
 def around(parameters: Sequence[Tensor]) -> list[DistributedDataParallel]:
@@ -165,7 +164,7 @@ class Wrappers:
     """
 
     def __init__(
-        self, parameters: Sequence[Tensor], row: Sequence[int], present: Sequence[DistributedDataParallel] | None = None
+        self, parameters: Sequence[Tensor], row: Sequence[int], present: Sequence[DistributedDataParallel]
     ) -> None:
         self.parameters, self._row = parameters, sorted(row)
         self.on_change: Callable[[], None] = lambda: None
@@ -178,7 +177,7 @@ class Wrappers:
         self._hook = register_module_module_registration_hook(self._notice)
         LIVING.add(self)
         try:
-            for each in around(parameters) if present is None else present:
+            for each in present:
                 self._notice(each, "module", each.module)
         except ConfigError:
             self.close()

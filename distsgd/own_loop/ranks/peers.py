@@ -1,37 +1,20 @@
 """Means and comparisons that do not count as training, as in `averaged()`. All processes call each method together."""
 
 from collections.abc import Iterable, Sequence
-from typing import Protocol
 
 import torch
 import torch.distributed as dist
 from torch import Tensor
 
+from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.elastic.soundness import Values
 from distsgd.own_loop.ranks.layout import REDUCED_IN_PLACE, Layout
 
 Checksums = dict[str, tuple[int, int]]  # of each tensor's shape and content, by name
 
 
-class Peers(Protocol):
-    def check(self, values: Values, part: str, tensors: Iterable[Tensor]) -> None:
-        """Leave the training if these values would ruin a mean, and the others can go on alone."""
-
-    def mean(self, x: Tensor, of_processes: bool = False) -> Tensor:
-        """Return the mean over all workers, or over all their processes."""
-
-    def of_first(self, x: Tensor, of_processes: bool) -> Tensor:
-        """Return the x of the first worker, or of the first of all processes."""
-
-    def checksums(self, own: Checksums) -> dict[int, Checksums]:
-        """Return the checksums of each process, by rank."""
-
-    def table(self, row: Sequence[float]) -> dict[int, Tensor]:
-        """Return the row of each process, by rank."""
-
-
 class AllPeers:
-    """The `Peers` of a training that cannot lose workers."""
+    """The peers in a training that cannot lose workers."""
 
     def __init__(self, layout: Layout) -> None:
         self.layout = layout
@@ -40,6 +23,7 @@ class AllPeers:
         """No worker can leave a process group."""
 
     def mean(self, x: Tensor, of_processes: bool = False) -> Tensor:
+        """Return the mean over all workers, or over all their processes."""
         group = self.layout.group_of(self._ranks(of_processes))
         place = x.device if x.device.type in REDUCED_IN_PLACE else "cpu"
         total = x.to(place, torch.promote_types(x.dtype, torch.float32), copy=True)
@@ -47,6 +31,7 @@ class AllPeers:
         return total.div_(group.size()).to(x.device)
 
     def of_first(self, x: Tensor, of_processes: bool) -> Tensor:
+        """Return the x of the first worker, or of the first of all processes."""
         ranks = self._ranks(of_processes)
         return self.layout.broadcast(x.view(torch.uint8), ranks[0], self.layout.group_of(ranks)).view(x.dtype)
 
@@ -54,6 +39,7 @@ class AllPeers:
         return dict(enumerate(self.layout.gather(own)))
 
     def table(self, row: Sequence[float]) -> dict[int, Tensor]:
+        """Return the row of each process, by rank."""
         rows = [_as_tensor(row) for _ in range(self.layout.ranks)]
         dist.all_gather(rows, _as_tensor(row), self.layout.control)
         return dict(enumerate(rows))
@@ -63,7 +49,7 @@ class AllPeers:
 
 
 class NoPeers:
-    """The `Peers` of an elastic worker that is not at the same place in the loop as the others."""
+    """The peers of an elastic worker that is not at the same place in the loop as the others."""
 
     def check(self, values: Values, part: str, tensors: Iterable[Tensor]) -> None:
         """Its values reach nobody."""
@@ -79,6 +65,9 @@ class NoPeers:
 
     def table(self, row: Sequence[float]) -> dict[int, Tensor]:
         return {0: _as_tensor(row)}
+
+
+Peers = AllPeers | PresentPeers | NoPeers
 
 
 def _as_tensor(row: Sequence[float]) -> Tensor:

@@ -47,6 +47,14 @@ def reshard(model: nn.Module) -> None:
                 module.reshard()
 
 
+def saved_buffers(model: nn.Module) -> Iterator[tuple[str, nn.Module, Tensor]]:
+    """Yield the buffers that belong to the model's `state_dict`, with names and owners. The others are caches."""
+    for prefix, module in model.named_modules():
+        for name, buffer in module.named_buffers(prefix, recurse=False):
+            if name.rpartition(".")[2] not in getattr(module, "_non_persistent_buffers_set", ()):
+                yield name, module, buffer
+
+
 def _alias(tensor: Tensor) -> Tensor:
     """Return the same memory with a storage of its own. Savers such as safetensors drop tensors that share one."""
     return dlpack.from_dlpack(dlpack.to_dlpack(tensor))  # type: ignore[attr-defined]
@@ -253,11 +261,7 @@ class FlatModel:
         return {name: local(each) for name, each in self.model.named_parameters() if name in names} if names else {}
 
     def buffers(self) -> Iterator[tuple[str, nn.Module, Tensor]]:
-        """Yield the buffers that belong to the model's `state_dict`, with names and owners. The others are caches."""
-        for prefix, module in self.model.named_modules():
-            for name, buffer in module.named_buffers(prefix, recurse=False):
-                if name.rpartition(".")[2] not in getattr(module, "_non_persistent_buffers_set", ()):
-                    yield name, module, buffer
+        return saved_buffers(self.model)
 
     def statistics(self) -> list[Tensor]:
         """Return the values of `buffers`, such as BatchNorm's."""

@@ -44,17 +44,17 @@ class Inner:
         optimizers: Sequence[optim.Optimizer],
         flat: FlatModel,
         in_place: bool,
-        behaviours: Sequence[Behaviour] = (),
-        stay_inside: Collection[int] | None = None,
+        behaviours: Sequence[Behaviour],
+        stay_inside: Collection[int] | None,
     ) -> None:
         self.optimizers, self.flat, self.in_place, self.stay_inside = optimizers, flat, in_place, stay_inside
-        self.behaviours = behaviours or [Behaviour() for _ in optimizers]
+        self.behaviours = behaviours
         self.calls_closure = any(each.calls_closure for each in self.behaviours)
         self.closure: Closure | None = None  # of this step
         self.descents = self._taken = 0
         self._steps = [*map(quick_step, optimizers)]  # the profiler and global hooks already see the outer step
         self._own: tuple[Vector, int] | None = None  # the vector that equals the parameters' `.grad`, and its version
-        self._is_empty = False
+        self.is_empty = False  # this step has no gradient
         self._has_warned = False  # that an optimizer communicates
         self._missing: list[Tensor] = []  # parameters that have a gradient only for this step
         self._placeholder = torch.empty(0)
@@ -75,15 +75,15 @@ class Inner:
         An empty step has a zero gradient, and `descend` along it does nothing.
         """
         g = self._placeholder if not is_read else torch.zeros_like(self.flat.home) if is_empty else self.flat.gradient()
-        self._own, self._is_empty = (g, version(g)), is_empty
+        self._own, self.is_empty = (g, version(g)), is_empty
         return g
 
     def scattered_gradient(self) -> Any:
         """Return this step's gradient where it lies. The step then follows what is written to it."""
-        for parameter in self.flat.parameters if self._is_empty else ():
+        for parameter in self.flat.parameters if self.is_empty else ():
             parameter.grad = None
         self._missing = [each for each in self.flat.parameters if each.grad is None]
-        self._own, self._is_empty = (g := cast("Vector", self.flat.scattered_gradient()), version(g)), False
+        self._own, self.is_empty = (g := cast("Vector", self.flat.scattered_gradient()), version(g)), False
         return g
 
     def is_own(self, g: Vector) -> bool:
@@ -97,18 +97,13 @@ class Inner:
         if not is_own:
             may_change_g = not all(group.get("fused") for group in self.groups)
             own = self.flat.swap_gradients(self.flat.as_gradients(g, copy=may_change_g))
-            self._step(prepared)
+            self.step(prepared)
             self.flat.swap_gradients(own)
-        elif not self._is_empty:
-            self._step(prepared)
+        elif not self.is_empty:
+            self.step(prepared)
         while self._missing:
             self._missing.pop().grad = None
         return self.flat.lend()
-
-    @property
-    def is_empty(self) -> bool:
-        """Whether this step has no gradient."""
-        return self._is_empty
 
     def show_for_step(self, x: Vector) -> None:
         """Put x into the model, so that the optimizers may change it."""
@@ -117,10 +112,6 @@ class Inner:
         if not self.in_place:
             self.flat.end_loan()
 
-    def step(self) -> None:
-        """Step along the parameters' present gradients."""
-        self._step(prepared=False)
-
     def update_masters(self) -> None:
         """Pass the method's changes on to optimizers that keep master weights."""
         if self._writes != self.flat.writes:
@@ -128,7 +119,8 @@ class Inner:
             for optimizer, behaviour in zip(self.optimizers, self.behaviours, strict=True):
                 update_masters(optimizer, behaviour.master_keys)
 
-    def _step(self, prepared: bool) -> None:
+    def step(self, prepared: bool = False) -> None:
+        """Step along the parameters' present gradients."""
         self.update_masters()
         settings = self._already_applied() if prepared else []
         for group, key, value in settings:

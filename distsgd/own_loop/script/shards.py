@@ -15,7 +15,7 @@ def movable_shards(model: nn.Module) -> dict[Tensor, Any]:
         return {}
     try:
         states = [module._get_fsdp_state() for module in model.modules() if isinstance(module, fsdp.FSDPModule)]
-        groups = [group for state in states for group in _groups_of(state) if group is not None]
+        groups = [group for state in states for group in state._fsdp_param_groups]
         return {each.sharded_param: each for group in groups for each in group.fsdp_params if _is_movable(each)}
     except AttributeError:
         return {}
@@ -24,10 +24,6 @@ def movable_shards(model: nn.Module) -> dict[Tensor, Any]:
 def move(record: Any, memory: Tensor) -> None:
     """Let a parameter live in a tensor that has its shard's values."""
     record.sharded_param._local_tensor, record._sharded_param_data = memory, memory.view(-1)
-
-
-def _groups_of(state: Any) -> Any:
-    return state._fsdp_param_groups if hasattr(state, "_fsdp_param_groups") else [state._fsdp_param_group]
 
 
 def _is_movable(record: Any) -> bool:

@@ -146,17 +146,16 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
         optimizer.load_state_dict(placed(optimizer, fitted, flat.device))
         optimizer.param_groups[0].pop(MARK, None)
         detach_from_files([*optimizer.state.values()])  # the next checkpoint may overwrite the file
-    if ours and stepper.chooser:
-        stepper.chooser.restore(ours[AUTO])
-    if ours:
-        stepper.continue_training(ours["settings"])
-    if not ours and not method.keeps_workers_equal and (worker.step or not stepper.chooser):
-        _warn(stepper, f"the state comes from a plain optimizer, so {method.name} starts without its own memory")
     worker.saved_with = ours.get("saved_with") if ours else None
     if ours:
+        if stepper.chooser:
+            stepper.chooser.restore(ours[AUTO])
+        stepper.continue_training(ours["settings"])
         worker.origin = ours.get(ORIGIN, 0)  # earlier releases, and trainings without `elastic`, have none
-    if ours and "shares" in ours:
-        stepper.shares.restore(ours["shares"])
+        if "shares" in ours:
+            stepper.shares.restore(ours["shares"])
+    elif not method.keeps_workers_equal and (worker.step or not stepper.chooser):
+        _warn(stepper, f"the state comes from a plain optimizer, so {method.name} starts without its own memory")
     if not ours or (method.synchronous and not ours["steps"]):
         if ours:
             Weights(ours["x"], ours["statistics"]).put_into(flat)
