@@ -52,7 +52,6 @@ class Place(Layout):
         is_path = isinstance(folder, str | os.PathLike) and folder != ""
         require(folder is True or is_path, "elastic", folder, f"must be True, {PLACES}")
         self.store = store_at(DEFAULT_FOLDER if folder is True else os.fspath(folder), "elastic")
-        self.folder = getattr(self.store, "path", None)
         self.detection_s = timing.DETECTION_S if detection_s is None else detection_s
         is_time = isinstance(self.detection_s, int | float) and self.detection_s > 0
         require(is_time, "detection_s", detection_s, "must be a positive number")
