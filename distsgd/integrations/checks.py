@@ -1,9 +1,8 @@
 """Refuses the setups that cannot work under a framework."""
 
-from collections.abc import Mapping
 from typing import Any
 
-from distsgd.errors import require, require_shareable
+from distsgd.errors import require_shareable
 
 SHARDING = {
     "DEEPSPEED": "DeepSpeed",
@@ -17,12 +16,6 @@ INSTEAD = (
     'fsdp=True and fsdp_config={"version": 2} in Trainer, fsdp_version: 2 in Accelerate, '
     "or ModelParallelStrategy in Lightning"
 )
-
-
-def check_settings(settings: Mapping[str, Any]) -> None:
-    """Check those of a training without `elastic`."""
-    problem = "only works with elastic, because otherwise the framework divides the data"
-    require("own_data" not in settings, "own_data", settings.get("own_data"), problem)
 
 
 def check_backend(key: str, value: object, backend: str) -> None:

@@ -35,6 +35,10 @@ def _ours(name: str) -> Any:
     return import_module(f"distsgd.integrations.{name}")
 
 
+def _team() -> Any:
+    return _ours("elastic.team").Team(method_of_run(), {})
+
+
 def _around(owner: Any, name: str, around: Callable[..., Any]) -> None:
     def noting(*arguments: Any, **options: Any) -> Any:
         with noting_refusals():
@@ -109,7 +113,7 @@ def _accelerate(module: Any) -> None:
     def prepare(original: Callable[..., Any], accelerator: Any, *objects: Any, **options: Any) -> Any:
         if getattr(accelerator, "belongs_to_trainer", False) or hasattr(accelerator, "distsgd"):
             return original(accelerator, *objects, **options)
-        return _ours("accelerate").make_elastic(accelerator, method_of_run(), {}).prepare(*objects, **options)
+        return _ours("accelerate").make_elastic(accelerator, _team()).prepare(*objects, **options)
 
     _around(module.Accelerator, "prepare", prepare)
 
@@ -117,7 +121,7 @@ def _accelerate(module: Any) -> None:
 def _lightning(module: Any) -> None:
     def run(original: Callable[..., Any], trainer: Any, *arguments: Any, **options: Any) -> Any:
         if trainer.state.fn == "fit" and not hasattr(trainer.strategy, "team"):  # `DistributedStrategy` has its own
-            _ours("lightning.elastic").attach(trainer, _ours("elastic.team").Team(method_of_run(), {}))
+            _ours("lightning.elastic").attach(trainer, _team())
         return original(trainer, *arguments, **options)
 
     _around(module.Trainer, "_run", run)

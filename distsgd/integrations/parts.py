@@ -24,10 +24,10 @@ def put_inside(outer: Any, optimizer: Optimizer) -> None:
     outer.__setstate__({"optimizer": optimizer})
 
 
-def copies_in(callbacks: Iterable[object]) -> list[nn.Module]:
+def copies_in(trainer: Any) -> list[nn.Module]:
     """Return the models that Lightning's callbacks keep, as EMA and SWA do."""
-    modules = (each for callback in callbacks for each in vars(callback).values() if isinstance(each, nn.Module))
-    return [each for each in modules if any(True for _ in each.parameters())]
+    values = (each for callback in trainer.callbacks for each in vars(callback).values())
+    return [each for each in values if isinstance(each, nn.Module) and any(True for _ in each.parameters())]
 
 
 def by_class(callbacks: Iterable[object]) -> dict[str, object]:
@@ -41,9 +41,13 @@ def by_class(callbacks: Iterable[object]) -> dict[str, object]:
     return named
 
 
+def parameters_of(*optimizers: Optimizer) -> list[Tensor]:
+    return [each for optimizer in optimizers for group in optimizer.param_groups for each in group["params"]]
+
+
 def trained_by(optimizer: Optimizer, modules: Iterable[nn.Module]) -> nn.Module | None:
     """Return those of the modules that the optimizer trains, as one model. Return None if it trains others too."""
-    parameters = {each for group in optimizer.param_groups for each in group["params"]}
+    parameters = {*parameters_of(optimizer)}
     parts = nn.ModuleList(module for module in modules if not parameters.isdisjoint(module.parameters()))
     if not parameters <= {*parts.parameters()}:
         return None
@@ -67,12 +71,9 @@ def all_averaged(optimizers: Iterable[DistributedOptimizer], *copies: nn.Module,
 def with_outside(model: nn.Module, optimizer: Optimizer | list[Optimizer]) -> nn.Module:
     """Add what the optimizer trains outside the model, such as the classifier of a loss."""
     inside = {*model.parameters()}
-    groups = [
-        group for each in (optimizer if isinstance(optimizer, list) else [optimizer]) for group in each.param_groups
-    ]
-    outside = [each for group in groups for each in group["params"] if each not in inside]
-    trained = sum(len(group["params"]) for group in groups)
-    if len(outside) in (0, trained) or not all(isinstance(each, nn.Parameter) for each in outside):
+    trained = parameters_of(*optimizer) if isinstance(optimizer, list) else parameters_of(optimizer)
+    outside = [each for each in trained if each not in inside]
+    if len(outside) in (0, len(trained)) or not all(isinstance(each, nn.Parameter) for each in outside):
         return model  # an optimizer of another model is refused
     return nn.ModuleDict({"model": model, "outside": nn.ParameterList(outside)})
 

@@ -32,11 +32,6 @@ def surround(owner: Any, name: str, around: Around) -> None:
     vars(owner)[name] = functools.wraps(original)(_Surrounded(around, original))
 
 
-def surround_all(owner: Any, arounds: Mapping[str, Around]) -> None:
-    for name, around in arounds.items():
-        surround(owner, name, around)
-
-
 def surround_in_class(kind: Any, name: str, around: Around) -> None:
     """Replace a method of all objects of a class. `around` gets the object as its second argument."""
     original = getattr(kind, name)

@@ -4,8 +4,7 @@ A rank without such a file takes the framework's. That file may come from a plai
 from `state_dict(all_ranks=True)`. Map it into memory with `mmap`, so that a rank reads only the part that it needs.
 """
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from copy import deepcopy
 from pathlib import Path
 from typing import Any
@@ -14,7 +13,6 @@ from distsgd.errors import ConfigError
 from distsgd.integrations.patching import patched
 from distsgd.own_loop.elastic.handover import plain_numbers
 from distsgd.own_loop.storage import checkpoints
-from distsgd.own_loop.storage.checkpoints import write
 from distsgd.own_loop.storage.saving import KEY, shard_name
 from distsgd.participant.optimizer import DistributedOptimizer, participant_of
 
@@ -33,7 +31,7 @@ def save(optimizer: DistributedOptimizer, folder: Path, state: State) -> None:
     processes = participant_of(optimizer).processes
     with processes.together(f"save into {folder}"):
         folder.mkdir(parents=True, exist_ok=True)
-        write(plain_numbers(state), folder / NAME.format(processes.rank), processes.unique_rank)
+        checkpoints.write(plain_numbers(state), folder / NAME.format(processes.rank), processes.unique_rank)
 
 
 def save_alone(optimizer: DistributedOptimizer, folder: Path, state: State) -> None:
@@ -42,7 +40,7 @@ def save_alone(optimizer: DistributedOptimizer, folder: Path, state: State) -> N
     if processes.rank == 0:
         for rank in range(1, processes.count):
             (folder / NAME.format(rank)).unlink(missing_ok=True)
-        write(plain_numbers(state), folder / NAME.format(0), processes.unique_rank)
+        checkpoints.write(plain_numbers(state), folder / NAME.format(0), processes.unique_rank)
 
 
 def load(optimizer: DistributedOptimizer, folder: Path) -> State:
@@ -73,15 +71,11 @@ def resume_shards(optimizer: DistributedOptimizer, folder: Path, label: object) 
     return own
 
 
-@contextmanager
-def without_the_method(outer: Any, is_sharded: bool) -> Iterator[None]:
+def without_the_method(outer: Any, is_sharded: bool) -> AbstractContextManager[None]:
     """Show the inner optimizer in Accelerate's wrapper. FSDP2's own files have no room for the method's state."""
     ours = getattr(outer, "optimizer", None)
-    if not (is_sharded and isinstance(ours, DistributedOptimizer)):
-        yield
-        return
-    with patched(outer, {"optimizer": ours.optimizers[0]}):
-        yield
+    is_hidden = is_sharded and isinstance(ours, DistributedOptimizer)
+    return patched(outer, {"optimizer": outer.optimizer.optimizers[0]} if is_hidden else {})
 
 
 def read(folder: Path, rank: int) -> State:

@@ -37,7 +37,7 @@ SUPPORTED: Mapping[str, Support] = {
         newest=(5, 27),
         needed="_inner_training_loop _save_optimizer_and_scheduler _load_optimizer_and_scheduler _load_best_model",
         needed_for_elastic="""_maybe_log_save_evaluate _save_checkpoint _load_from_checkpoint _save _get_output_dir
-            _created_lr_scheduler""",
+            _created_lr_scheduler state.best_global_step""",
     ),
     "accelerate": Support(
         oldest=(1, 10),
@@ -56,8 +56,12 @@ def check(package: str, owner: Any, is_elastic: bool) -> None:
     paths = support.needed.split() + support.needed_for_elastic.split() * is_elastic
     if missing := [path for path in paths if not _has(owner, path)]:
         raise unsupported(package, f"lacks {', '.join(missing)}, which distsgd needs")
-    if tuple(map(int, re.findall(r"\d+", _version(package))[:2])) < support.oldest:
+    if is_older(package, support.oldest):
         log.warning("distsgd: %s", unsupported(package, "is older than the versions that distsgd is tested with"))
+
+
+def is_older(package: str, version: tuple[int, int]) -> bool:
+    return tuple(map(int, re.findall(r"\d+", _version(package))[:2])) < version
 
 
 def unsupported(package: str, problem: str) -> ConfigError:

@@ -20,7 +20,7 @@ from distsgd.cli import current_model
 from distsgd.cli.main import main
 from distsgd.cli.model_files import Model, Output
 from distsgd.errors import ConfigError
-from distsgd.integrations.elastic.output_folder import own_folder
+from distsgd.integrations.elastic.team import own_folder
 from distsgd.own_loop.elastic.trainings import entries_of, named_weights
 from distsgd.own_loop.script.flat_model import FlatModel
 from distsgd.own_loop.storage import pretrained

@@ -31,7 +31,7 @@ def test_each_private_name_of_a_framework_is_listed():
     used = set()
     for path in {*(ROOT / "distsgd/integrations").rglob("*.py")} - {Path(supported.__file__)}:
         for node in ast.walk(ast.parse(path.read_text())):
-            if isinstance(node, ast.Attribute) and ast.unparse(node.value) not in ("self", "distribution"):
+            if isinstance(node, ast.Attribute) and ast.unparse(node.value) != "self":
                 used.add(node.attr)
             elif isinstance(node, ast.Constant | ast.keyword):
                 used.add(str(getattr(node, "arg", node.value)))
@@ -55,17 +55,20 @@ def test_an_old_version_is_only_refused_if_it_lacks_a_name(monkeypatch, caplog):
         supported.check("accelerate", accelerator, is_elastic=True)
 
 
+def test_a_trainer_is_refused_if_it_could_not_find_its_best_model(monkeypatch):
+    monkeypatch.setitem(sys.modules, "transformers", types.SimpleNamespace(__version__="4.49.0"))
+    with refused("transformers", mentions=["state.best_global_step", "transformers>=4.57"]):
+        supported.check("transformers", types.SimpleNamespace(state=object()), is_elastic=True)
+
+
 @pytest.mark.slow
-def test_a_trainer_is_refused_for_a_best_model_that_it_cannot_find_and_for_data_parallel(tmp_path):
+def test_a_trainer_is_refused_for_data_parallel(tmp_path):
     transformers = pytest.importorskip("transformers")
     from distsgd.integrations.transformers.settings import check_arguments, compared
 
     args = transformers.TrainingArguments(str(tmp_path), use_cpu=True, report_to="none")
     trainer = types.SimpleNamespace(args=args, state=object())
     check_arguments(trainer)
-    args.load_best_model_at_end = True
-    with refused("transformers", mentions=["load_best_model_at_end", "transformers>=4.57"]):
-        check_arguments(trainer)
     args._n_gpu = 2
     with refused("DataParallel", mentions=["CUDA_VISIBLE_DEVICES=0", "2 GPUs"]):
         check_same("machine 0", {"DataParallel": "one GPU"}, "machine 1", compared(trainer, has_own_data=False))

@@ -23,7 +23,7 @@ from distsgd.integrations.elastic.sources import length_of
 from distsgd.integrations.elastic.team import ONLY_ONE, Team
 from distsgd.integrations.muting.stages import MUTING
 from distsgd.integrations.parts import put_inside
-from distsgd.integrations.patching import surround, surround_all
+from distsgd.integrations.patching import surround
 from distsgd.integrations.script_loop import ending
 from distsgd.integrations.script_loop.feeds import SplitBatches, feed_of
 from distsgd.integrations.script_loop.loaders import ScriptLoader
@@ -61,26 +61,22 @@ class Found:
 class ElasticAccelerator:
     """The replacement of one accelerator's `prepare`. It sees all that the script prepares, for each training."""
 
-    def __init__(self, accelerator: Any, team: Team, prepare: Callable[..., Any]) -> None:
+    def __init__(self, accelerator: Any, team: Team) -> None:
         self.accelerator = accelerator
         self.team = team
         self.loop: ScriptLoop | None = None  # from the first batch
-        self._prepare = prepare
         self._split: SplitAccelerator | None = None
         self._found = Found()
         self._newest_data: Prepared | None = None  # the next training may use it
         self._earlier_data: Prepared | None = None  # this training uses it, unless it gets its own
-        arounds: dict[str, Callable[..., Any]] = {
-            "backward": self._backward,
-            "no_sync": self._no_sync,
-            "unscale_gradients": self._unless_idle,
-            "skip_first_batches": self._skip_first,
-            "check_trigger": self._on_any_machine,
-            "wait_for_everyone": self._at_the_end,
-            "end_training": self._finishing,
-            "log": _unless_muted,
-        }
-        surround_all(accelerator, arounds)
+        surround(accelerator, "backward", self._backward)
+        surround(accelerator, "no_sync", self._no_sync)
+        surround(accelerator, "unscale_gradients", self._unless_idle)
+        surround(accelerator, "skip_first_batches", self._skip_first)
+        surround(accelerator, "check_trigger", self._on_any_machine)
+        surround(accelerator, "wait_for_everyone", self._at_the_end)
+        surround(accelerator, "end_training", self._finishing)
+        surround(accelerator, "log", _unless_muted)
         accelerator.prepare = self.prepare
 
     def prepare(self, *objects: Any, **options: Any) -> Any:
@@ -89,7 +85,7 @@ class ElasticAccelerator:
             self._end_earlier_training()
         found = self._found
         require_shareable(len(optimizers) + (found.optimizer is not None) < 2, "optimizers", ..., *ONLY_ONE)
-        prepared = self._prepare(*objects, **options)
+        prepared = type(self.accelerator).prepare(self.accelerator, *objects, **options)
         results = [*prepared] if len(objects) > 1 else [prepared]
         loaders = []
         for place, (given, result) in enumerate(zip(objects, results, strict=True)):

@@ -1,6 +1,5 @@
 """`prepare`: puts a method into the optimizers of a loop that uses Accelerate."""
 
-from functools import partial
 from typing import Any, cast
 
 from accelerate import Accelerator
@@ -12,7 +11,7 @@ from distsgd.errors import ConfigError, require
 from distsgd.integrations import checks, one_world, supported
 from distsgd.integrations.accelerate.elastic import ElasticAccelerator
 from distsgd.integrations.accelerate.saving import replace_saving
-from distsgd.integrations.elastic.team import Team, is_elastic
+from distsgd.integrations.elastic.team import Team, team_for
 from distsgd.integrations.parts import trained_by
 from distsgd.participant.optimizer import DistributedOptimizer
 
@@ -30,10 +29,9 @@ def prepare(accelerator: Accelerator, *objects: Any, method: str | Algorithm = "
     require(isinstance(accelerator, Accelerator), "accelerator", ..., "must be the first argument", usage)
     require(any(isinstance(each, Optimizer) for each in objects), "objects", ..., "hold no optimizer", usage)
     require(not any(isinstance(each, str) for each in objects), "method", ..., "must be given by name", usage)
-    if is_elastic(settings):
-        return make_elastic(accelerator, method, settings).prepare(*objects)
+    if team := team_for(method, settings):
+        return make_elastic(accelerator, team).prepare(*objects)
     supported.check("accelerate", accelerator, is_elastic=False)
-    checks.check_settings(settings)
     checks.check_accelerator(accelerator, is_elastic=False)
 
     # A method needs the model on its device, and a scheduler needs the prepared optimizer.
@@ -51,13 +49,12 @@ def prepare(accelerator: Accelerator, *objects: Any, method: str | Algorithm = "
     return tuple(prepared[id(each)] if id(each) in prepared else accelerator.prepare(each) for each in objects)
 
 
-def make_elastic(accelerator: Accelerator, method: str | Algorithm, settings: dict[str, Any]) -> ElasticAccelerator:
+def make_elastic(accelerator: Accelerator, team: Team) -> ElasticAccelerator:
     """Return the part that prepares from now on. Under `distsgd join`, the accelerator may have one already."""
-    team = Team(method, settings)
     supported.check("accelerate", accelerator, is_elastic=True)
     checks.check_accelerator(accelerator, is_elastic=True)
     if not hasattr(accelerator, "distsgd"):
-        accelerator.distsgd = ElasticAccelerator(accelerator, team, partial(type(accelerator).prepare, accelerator))
+        accelerator.distsgd = ElasticAccelerator(accelerator, team)
         replace_saving(accelerator)
     accelerator.distsgd.team = team
     return cast("ElasticAccelerator", accelerator.distsgd)

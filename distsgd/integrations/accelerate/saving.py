@@ -11,7 +11,7 @@ from accelerate import Accelerator
 
 from distsgd.integrations import one_world, rank_files
 from distsgd.integrations.muting.stages import MUTING
-from distsgd.integrations.parts import all_averaged
+from distsgd.integrations.parts import all_averaged, parameters_of
 from distsgd.integrations.script_loop.earlier_files import numbers_in
 from distsgd.integrations.script_loop.loop import ScriptLoop
 from distsgd.own_loop.ranks.watch import log
@@ -116,7 +116,7 @@ def _load_without_method(accelerator: Accelerator, folder: Any, load_kwargs: Any
 
 def _label_of(optimizer: DistributedOptimizer) -> list[int]:
     """Return checksums of the weights. They tie a rank's file to FSDP2's files, which a later run may overwrite."""
-    return [fingerprint(each.detach()) for group in optimizer.param_groups for each in group["params"]]
+    return [fingerprint(each.detach()) for each in parameters_of(optimizer)]
 
 
 def _load(accelerator: Accelerator, folder: Any, load_kwargs: Any, kwargs: dict[str, Any]) -> None:

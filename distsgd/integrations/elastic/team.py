@@ -3,6 +3,7 @@
 import os
 import statistics
 import weakref
+import zlib
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -16,12 +17,12 @@ from distsgd.core.elastic.timing import TIMEOUT_S
 from distsgd.core.environment import env
 from distsgd.core.joined import SPLIT, Joined, joined
 from distsgd.core.meeting.client import Client
+from distsgd.core.meeting.folder import Folder
 from distsgd.core.meeting.places import store_at
 from distsgd.core.meeting.store import Store, as_json, get_json, patiently
 from distsgd.core.script_process import training_number
 from distsgd.errors import require
 from distsgd.integrations import own_order
-from distsgd.integrations.elastic.output_folder import own_folder
 from distsgd.integrations.muting.stages import MUTING
 from distsgd.integrations.parts import with_length, with_outside
 from distsgd.own_loop.ranks.watch import log
@@ -30,10 +31,6 @@ from distsgd.participant.plan import Phase
 
 ONLY_ONE = "with elastic, only one can train", "join them into one, or write your own loop"
 ONE_MACHINE = "start the script by itself on each machine, as with torchrun --standalone"
-
-
-def is_elastic(settings: Mapping[str, Any]) -> bool:
-    return bool(joined() or settings.get("elastic"))
 
 
 class Team:
@@ -103,6 +100,35 @@ class Team:
         require(is_given, "elastic", self.settings["elastic"], "this machine does not know which one it is", remedy)
         require(self.settings["workers"] > 0, "workers", self.settings["workers"], "must be the number of machines")
         return int(self.settings["workers"])
+
+
+def team_for(method: str | Algorithm, settings: Mapping[str, Any]) -> Team | None:
+    """Return None unless the training is elastic. The framework's process group then spans all machines."""
+    if joined() or settings.get("elastic"):
+        return Team(method, settings)
+    problem = "only works with elastic, because otherwise the framework divides the data"
+    require("own_data" not in settings, "own_data", settings.get("own_data"), problem)
+    return None
+
+
+def own_folder(folder: Path, training: str, rank: int, claims: bool) -> Path:
+    """Return the folder, or one inside it if another machine of this training `claims` it first.
+
+    Machines that share a disk would otherwise delete each other's checkpoints.
+    Claim it only before a save, because many scripts refuse a folder that holds files but no checkpoint.
+    """
+    store = Folder(folder)
+    mark = f".distsgd-{zlib.crc32(training.encode()):08x}"
+    own = str(rank).encode()
+    is_own = True
+    try:
+        if owner := store.get(mark):
+            is_own = owner == own
+        elif claims:
+            is_own = store.create(mark, own)
+    except OSError:  # the mark is another user's, or else the framework reports a folder that cannot be written
+        is_own = not os.path.lexists(folder / mark)
+    return folder if is_own else folder / f"machine-{rank}"
 
 
 def _mean_length(launcher: Joined, own: int, timeout_s: float | None) -> int:

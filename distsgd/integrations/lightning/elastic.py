@@ -155,7 +155,7 @@ class ElasticFit:
 
     def on_validation_start(self, trainer: Any, _: Any) -> None:
         if self._stage is not Stage.PREPARING and trainer.state.fn == "fit":
-            self.participant.show_average(*copies_in(trainer.callbacks))
+            self.participant.show_average(*copies_in(trainer))
             if self._validation and self._split and self.participant.phase is Phase.BETWEEN_STEPS:
                 self._validation.begin(self._split.passes)
 
@@ -177,7 +177,7 @@ class ElasticFit:
         for callback in () if came_late else trainer.checkpoint_callbacks:
             if getattr(callback, "best_model_path", ""):
                 share_best(participant, callback, trusted=self._resumed_best, is_folder=saves_folders(trainer.strategy))
-        participant.finish(*copies_in(trainer.callbacks))
+        participant.finish(*copies_in(trainer))
         for callback in trainer.checkpoint_callbacks if came_late else ():
             save_final_model(participant, trainer, callback)
 
@@ -248,7 +248,7 @@ class ElasticFit:
         if self._stage is Stage.PREPARING:
             save(*arguments, **options)
             return
-        with self.participant.averaged(*copies_in(self.trainer.callbacks)):
+        with self.participant.averaged(*copies_in(self.trainer)):
             save(*arguments, **options)
 
     def _agree_on_metrics(self) -> None:

@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from distsgd.integrations import rank_files
-from distsgd.integrations.patching import patched, surround_all
+from distsgd.integrations.parts import parameters_of
+from distsgd.integrations.patching import patched, surround
 from distsgd.own_loop.script.flat_model import is_sharded
 from distsgd.participant.optimizer import DistributedOptimizer
 
@@ -27,17 +28,13 @@ class ShardedCheckpoints:
     def __init__(self, trainer: Any) -> None:
         self.trainer = trainer
         self.strategy = trainer.strategy
-        arounds: dict[str, Callable[..., Any]] = {
-            "optimizer_state": self._inner_state,
-            "save_checkpoint": self._save,
-            "load_checkpoint": self._load,
-        }
-        surround_all(self.strategy, arounds)
+        surround(self.strategy, "optimizer_state", self._inner_state)
+        surround(self.strategy, "save_checkpoint", self._save)
+        surround(self.strategy, "load_checkpoint", self._load)
 
     def _sharded_optimizer(self) -> DistributedOptimizer | None:
         for each in self.strategy.optimizers:
-            parameters = (parameter for group in each.param_groups for parameter in group["params"])
-            if isinstance(each, DistributedOptimizer) and any(map(is_sharded, parameters)):
+            if isinstance(each, DistributedOptimizer) and any(map(is_sharded, parameters_of(each))):
                 return each
         return None
 

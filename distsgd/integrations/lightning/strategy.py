@@ -21,8 +21,8 @@ from lightning.pytorch.strategies import DDPStrategy
 
 from distsgd.algorithms.worker import Algorithm
 from distsgd.core.files import replacing
-from distsgd.integrations import checks, one_world, rank_files, supported
-from distsgd.integrations.elastic.team import Team, is_elastic
+from distsgd.integrations import one_world, rank_files, supported
+from distsgd.integrations.elastic.team import team_for
 from distsgd.integrations.lightning.elastic import attach
 from distsgd.integrations.parts import all_averaged, copies_in, show_inner, trained_by, with_length
 from distsgd.participant.optimizer import DistributedOptimizer, participant_of
@@ -43,9 +43,7 @@ class DistributedStrategy(DDPStrategy):
     def __init__(
         self, method: str | Algorithm = "allreduce", *, ddp: Mapping[str, Any] | None = None, **settings: Any
     ) -> None:
-        self.team = Team(method, settings) if is_elastic(settings) else None
-        if self.team is None:
-            checks.check_settings(settings)
+        self.team = team_for(method, settings)
         super().__init__(**ddp or {})
         self.method, self.settings = method, settings
         self._hooks = _Hooks()
@@ -78,7 +76,7 @@ class DistributedStrategy(DDPStrategy):
 
     def _save_the_average(self, trainer: Trainer, *args: Any, **kwargs: Any) -> None:
         """Callbacks may put their own weights into a checkpoint, so they too must see the average."""
-        with all_averaged(self._hooks.optimizers, *_copies(trainer), call="save_checkpoint()"):
+        with all_averaged(self._hooks.optimizers, *copies_in(trainer), call="save_checkpoint()"):
             self._writes_at_once = type(self.checkpoint_io) is TorchCheckpointIO
             try:
                 type(trainer).save_checkpoint(trainer, *args, **kwargs)
@@ -169,12 +167,8 @@ class _Hooks(Callback):
 
     def on_validation_start(self, trainer: Trainer, pl_module: LightningModule) -> None:
         if trainer.state.fn == "fit":
-            self.averaging = all_averaged(self.optimizers, *_copies(trainer))
+            self.averaging = all_averaged(self.optimizers, *copies_in(trainer))
 
     def on_train_end(self, trainer: Trainer, pl_module: LightningModule) -> None:
         for optimizer in self.optimizers:
-            optimizer.finish(*_copies(trainer))
-
-
-def _copies(trainer: Trainer) -> list[torch.nn.Module]:
-    return copies_in(trainer.callbacks)  # type: ignore[attr-defined]
+            optimizer.finish(*copies_in(trainer))

@@ -160,7 +160,7 @@ class PrivateFiles:
         if os.path.lexists(old) and not self._is_deleted(old) and (source == old or twin.is_dir()):
             _copy(old, target, self._deleted)
         if os.path.lexists(twin):
-            _move(twin, target)
+            move_merging(twin, target)
         if is_false:
             self.replayed.set(new)
         if os.path.lexists(self.to_read(old)):
@@ -261,12 +261,13 @@ def _copy(source: Path, target: Path, deleted: set[Path]) -> None:
         shutil.copy2(source, target, follow_symlinks=False)
 
 
-def _move(source: Path, target: Path) -> None:
+def move_merging(source: Path, target: Path) -> None:
+    """Move a file or a folder. A folder that is there already keeps its other files."""
     if not target.is_dir():
         shutil.move(source, target)
         return
     for each in [*source.iterdir()]:
-        _move(each, target / each.name)
+        move_merging(each, target / each.name)
     source.rmdir()
 
 

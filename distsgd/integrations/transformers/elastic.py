@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import transformers.trainer
-from transformers import TrainerCallback
+from transformers import ProgressCallback
 from transformers.trainer import TRAINER_STATE_NAME
 
 from distsgd.integrations.elastic.best_files import in_other_starts, share_files
@@ -24,17 +24,15 @@ from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.elastic.team import Team
 from distsgd.integrations.muting.stages import MUTING
 from distsgd.integrations.parts import by_class, put_inside, update_to_agreed
-from distsgd.integrations.patching import patched, surround, surround_all
+from distsgd.integrations.patching import patched, surround
 from distsgd.integrations.transformers.counters import Counters, best_folder, has_best
+from distsgd.integrations.transformers.distribution import Distribution
 from distsgd.integrations.transformers.evaluation import evaluate_together, needs_only_metrics
-from distsgd.integrations.transformers.reporting import follow_muting
 from distsgd.integrations.transformers.settings import check_arguments, compared
 from distsgd.integrations.transformers.split import SplitTrainer
 from distsgd.integrations.transformers.stop_checkpoint import save_at_stop
-from distsgd.integrations.transformers.unlogged import Unlogged
 from distsgd.own_loop.ranks.watch import log
-from distsgd.participant.optimizer import DistributedOptimizer, participant_of
-from distsgd.participant.participant import Participant
+from distsgd.participant.optimizer import DistributedOptimizer
 from distsgd.participant.plan import Plan, Turn
 
 OWN_SCHEDULE = "Let Trainer make the schedule, or set max_steps"
@@ -54,51 +52,43 @@ class Stage(Enum):
     ENDING = auto()  # all machines have agreed to stop early
 
 
-class ElasticTrainer(TrainerCallback):
-    """The part of a `Distribution` for machines that may fail. `optimizer` is that of the last `train()`."""
+class ElasticTrainer(Distribution):
+    """A `Distribution` for machines that may fail."""
+
+    _counters: Counters  # from `start`
 
     def __init__(self, trainer: Any, team: Team) -> None:
         check_arguments(trainer, team.splits)
-        self.trainer = trainer
         self.team = team
-        self.optimizer: DistributedOptimizer | None = None
         self._loader: SharedLoader | None = None
         self._stage = Stage.OUTSIDE
         self._copied_best: str | None = None  # a folder that has come from another machine
         self._split: SplitTrainer | None = None
-        self._unlogged: Unlogged | None = None  # with a split batch
         self._own_steps: tuple[Any, Any] = getattr(trainer, "get_batch_samples", None), trainer.training_step
         if team.splits:
             surround(trainer, "get_batch_samples", self._split_batches)
-        arounds: dict[str, Callable[..., Any]] = {
-            "_inner_training_loop": self._train,
-            "get_train_dataloader": self._share_data,
-            "training_step": self._training_step,
-            "evaluation_loop": self._agree_on_metrics,
-            "_maybe_log_save_evaluate": self._agree_on_end,
-            "_save_checkpoint": self._in_own_folder,
-            "_load_from_checkpoint": self._unless_resuming,
-            "_load_best_model": self._if_it_is_here,
-        }
-        surround_all(trainer, arounds)
+        surround(trainer, "_inner_training_loop", self._train)
+        surround(trainer, "get_train_dataloader", self._share_data)
+        surround(trainer, "training_step", self._training_step)
+        surround(trainer, "evaluation_loop", self._agree_on_metrics)
+        surround(trainer, "_maybe_log_save_evaluate", self._agree_on_end)
+        surround(trainer, "_save_checkpoint", self._in_own_folder)
+        surround(trainer, "_load_from_checkpoint", self._unless_resuming)
+        surround(trainer, "_load_best_model", self._if_it_is_here)
+        super().__init__(trainer)  # its wrappers enclose these
 
-    @property
-    def participant(self) -> Participant:
-        assert self.optimizer is not None
-        return participant_of(self.optimizer)
-
-    def start(self, total: int) -> DistributedOptimizer:
+    def start(self) -> DistributedOptimizer:
         """Return the optimizer of this training. It is made once the framework has wrapped or sharded the model."""
         trainer = self.trainer
         if self.optimizer is None:
             assert self._loader is not None
+            total = self._total
             self.optimizer = self.team.wrap(trainer.optimizer.optimizer, trainer.model, total)
             put_inside(trainer.optimizer, self.optimizer)
-            self._unlogged = Unlogged(trainer) if self.team.splits else None
-            counters = Counters(trainer, self._unlogged)
+            self._counters = Counters(trainer, self.team.splits)
             plan = Plan(
                 total=total,
-                shared=[trainer.lr_scheduler, counters, *filter(None, [trainer.accelerator.scaler])],
+                shared=[trainer.lr_scheduler, self._counters, *filter(None, [trainer.accelerator.scaler])],
                 compared=compared(trainer, self.team.has_own_data, self.team.splits) | {"number of steps": total},
                 variables=self._variables,
                 output=trainer.args.output_dir,
@@ -118,9 +108,10 @@ class ElasticTrainer(TrainerCallback):
 
     def on_train_begin(self, *_: Any, **__: Any) -> None:
         """After a jump, other callbacks may still reset their states. `on_step_begin` restores those."""
+        super().on_train_begin()
         if self._stage is Stage.TRAINING:
             self._begin_step(has_begun=False)
-        follow_muting(self.trainer, has_begun=False)
+        _follow_muting(self.trainer, has_begun=False)
         self._stage = Stage.TRAINING
 
     def on_step_begin(self, *_: Any, **__: Any) -> None:
@@ -152,7 +143,7 @@ class ElasticTrainer(TrainerCallback):
         while (turn := self.participant.begin_step()) is Turn.TRIAL and self._split:
             self._split.time_passes()
         MUTING.follow(self.participant)
-        follow_muting(self.trainer, has_begun)
+        _follow_muting(self.trainer, has_begun)
         if turn is Turn.END:
             state.global_step = state.max_steps
             state.best_model_checkpoint = None
@@ -191,8 +182,7 @@ class ElasticTrainer(TrainerCallback):
 
     def _resume(self, train: Callable[..., Any], folder: str, *arguments: Any, **options: Any) -> Any:
         trainer, args = self.trainer, self.trainer.args
-        if self._unlogged:
-            self._unlogged.is_forgotten = True
+        self._counters.are_losses_forgotten = True
         trainer.state.save_to_json(os.fspath(Path(folder, TRAINER_STATE_NAME)))
         off = dict.fromkeys(("eval_on_start", "restore_callback_states_from_checkpoint", "ignore_data_skip"), False)
         with patched(args, off), patched(trainer, {"_created_lr_scheduler": False}):
@@ -261,13 +251,28 @@ class ElasticTrainer(TrainerCallback):
             trainer.control.should_training_stop = True
             return
         needs_average = trainer.control.should_evaluate or trainer.control.should_save
-        if self._unlogged:
-            self._unlogged.restore(arguments[0])
+        self._counters.restore_losses(arguments[0])
         with self.participant.averaged() if needs_average else nullcontext():
             log_save_evaluate(*arguments, **options)
-        if self._unlogged:
-            self._unlogged.note(arguments[0])
+        self._counters.note_losses(arguments[0])
         if trainer.state.global_step < trainer.state.max_steps and self._stage is Stage.TRAINING:
             trainer.control.should_training_stop = self.participant.request_stop(trainer.control.should_training_stop)
             if trainer.control.should_training_stop:
                 self._stage = Stage.ENDING
+
+
+def _follow_muting(trainer: Any, has_begun: bool) -> None:
+    """Tell the callbacks whether this is the main process of the job. On an added machine, none is.
+
+    If the training `has_begun`, the trackers of a machine that takes over must still begin.
+    """
+    state = trainer.state
+    was_main = state.is_world_process_zero
+    state.is_world_process_zero = trainer.is_world_process_zero() and not MUTING.is_added
+    if was_main or not (state.is_world_process_zero and has_begun):
+        return
+    for each in trainer.callback_handler.callbacks:
+        if isinstance(each, ProgressCallback) or type(each).__module__.startswith("transformers.integrations"):
+            if hasattr(each, "_initialized"):
+                each._initialized = False
+            each.on_train_begin(trainer.args, state, trainer.control, model=trainer.model)

@@ -2,18 +2,20 @@
 
 import copy
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
 import torch
-from transformers import TrainerCallback
 
+from distsgd.algorithms.worker import Algorithm
 from distsgd.core.real.last_step import LastStep
 from distsgd.integrations import one_world
+from distsgd.integrations.parts import with_length, with_outside
 from distsgd.integrations.patching import patched, surround
-from distsgd.participant.optimizer import DistributedOptimizer, participant_of
+from distsgd.integrations.transformers.distribution import Distribution
+from distsgd.participant.optimizer import DistributedOptimizer
 from distsgd.participant.plan import Plan
 
 
@@ -35,13 +37,13 @@ class Preemption:
         self._saver.is_checkpoint_requested = True
 
 
-class OneWorldTrainer(TrainerCallback):
-    """The part of a `Distribution` without `elastic`. `optimizer` is that of the last `train()`."""
+class OneWorldTrainer(Distribution):
+    """A `Distribution` without `elastic`."""
 
-    def __init__(self, trainer: Any, wrap: Callable[..., DistributedOptimizer]) -> None:
-        self.trainer = trainer
-        self.wrap = wrap
-        self.optimizer: DistributedOptimizer | None = None
+    def __init__(self, trainer: Any, method: str | Algorithm, settings: Mapping[str, Any]) -> None:
+        super().__init__(trainer)
+        self.method = method
+        self.settings = settings
         self._preemption: Preemption | None = None
         self._last_step: LastStep | None = None
         surround(trainer, "create_optimizer", self._create_optimizer)
@@ -54,13 +56,9 @@ class OneWorldTrainer(TrainerCallback):
         surround(trainer, "_inner_training_loop", self._without_waiting)
         surround(trainer, "compute_loss", self._with_local_metrics)
 
-    def start(self, total: int) -> DistributedOptimizer:
-        assert self.optimizer is not None
-        return self.optimizer
-
     def on_train_begin(self, args: Any, state: Any, *_: Any, **__: Any) -> None:
-        assert self.optimizer is not None
-        participant = participant_of(self.optimizer)
+        super().on_train_begin()
+        participant = self.participant
         participant.begin(Plan(total=state.max_steps))
         if participant.takes_local_steps and args.world_size > 1:  # or they would count their tokens together
             args.average_tokens_across_devices = False
@@ -83,7 +81,7 @@ class OneWorldTrainer(TrainerCallback):
 
     def _with_local_metrics(self, compute_loss: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         is_training = self.trainer.model.training and torch.is_grad_enabled()
-        is_local = is_training and self.optimizer is not None and participant_of(self.optimizer).takes_local_steps
+        is_local = is_training and self.optimizer is not None and self.participant.takes_local_steps
         with one_world.with_local_metrics(self.trainer.accelerator) if is_local else nullcontext():
             return compute_loss(*args, **kwargs)
 
@@ -96,7 +94,9 @@ class OneWorldTrainer(TrainerCallback):
             if getattr(trainer.optimizer, "optimizer", None) is last:  # a second train() finds Accelerate's wrapper
                 trainer.optimizer = inner
         create(*args, **kwargs)
-        trainer.optimizer = self.optimizer = self.wrap(trainer.optimizer, trainer.model)
+        model = with_outside(trainer.model, trainer.optimizer)
+        settings = with_length(self.method, self.settings, self._total)
+        trainer.optimizer = self.optimizer = DistributedOptimizer(trainer.optimizer, model, self.method, **settings)
         return self.optimizer
 
 

@@ -5,13 +5,12 @@ import re
 import sys
 from typing import Any
 
-import transformers
 from transformers import TrainingArguments
 
 from distsgd.core.joined import joined
 from distsgd.errors import ConfigError, require_shareable
 from distsgd.integrations.elastic.loader import DATA_PARALLEL
-from distsgd.integrations.supported import SUPPORTED, unsupported
+from distsgd.integrations.supported import SUPPORTED, is_older, unsupported
 from distsgd.own_loop.ranks.watch import log
 
 COMPARED = (
@@ -24,22 +23,18 @@ OF_THE_MACHINE = re.compile(r"dir|path|proc|cache|vllm|offload|worker|host|port$
 
 
 def check_arguments(trainer: Any, splits: bool = False) -> None:
-    if splits and tuple(map(int, re.findall(r"\d+", transformers.__version__)[:2])) < SUPPORTED["transformers"].oldest:
-        raise unsupported("transformers", "counts a step's tokens in another way than a split batch needs")
     if splits:
+        if is_older("transformers", SUPPORTED["transformers"].oldest):
+            raise unsupported("transformers", "counts a step's tokens in another way than a split batch needs")
         _check_unsloth()
-    problem = "would change the batch size on one machine only"
-    require_shareable(
-        not trainer.args.auto_find_batch_size, "auto_find_batch_size", True, problem, "set the batch size"
-    )
-    if trainer.args.load_best_model_at_end and not hasattr(trainer.state, "best_global_step"):
-        raise unsupported("transformers", "does not record the best step, which load_best_model_at_end needs here")
+    key, problem = "auto_find_batch_size", "would change the batch size on one machine only"
+    require_shareable(not trainer.args.auto_find_batch_size, key, True, problem, "set the batch size")
 
 
 def _check_unsloth() -> None:
     """Its fused loss used to ignore any factor, so n machines got 1/n of the gradient. One machine needs none."""
     version = str(getattr(sys.modules.get("unsloth_zoo"), "__version__", ""))
-    if not version or tuple(map(int, re.findall(r"\d+", version)[:2])) >= (2026, 5):
+    if not version or not is_older("unsloth_zoo", (2026, 5)):
         return
     problem = "ignores the weight of a machine's loss, so no machine can be added"
     error = ConfigError("unsloth_zoo", version, problem, "pip install 'unsloth_zoo>=2026.5.1' on all machines")

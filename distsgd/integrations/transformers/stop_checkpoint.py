@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from distsgd.integrations.elastic.team import Team
+from distsgd.integrations.muting.private_files import move_merging
 from distsgd.integrations.muting.stages import MUTING
 from distsgd.integrations.patching import patched
 from distsgd.participant.participant import Participant
@@ -30,7 +31,8 @@ def save_at_stop(trainer: Any, team: Team, participant: Participant) -> None:
     if not problems:
         with _noting(problems):
             output = team.own_folder(output, claims=True)
-            _move(draft / name, output / name)
+            output.mkdir(exist_ok=True)
+            move_merging(draft / name, output / name)  # callbacks may have added files to an earlier save of this step
     shutil.rmtree(draft, ignore_errors=True)
     if problems:
         participant.say(
@@ -59,16 +61,6 @@ def _write(trainer: Any, folder: Path) -> list[str]:
     with _noting(problems), patched(trainer, methods), patched(trainer.args, RESUMABLE):
         type(trainer)._save_checkpoint(trainer, trainer.model_wrapped, None)
     return problems
-
-
-def _move(source: Path, target: Path) -> None:
-    """Trainer may have saved this step already. The files that its callbacks have added then stay."""
-    if target.is_dir():
-        for each in [*source.iterdir()]:
-            _move(each, target / each.name)
-    else:
-        target.parent.mkdir(exist_ok=True)
-        source.replace(target)
 
 
 @contextmanager
