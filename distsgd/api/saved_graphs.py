@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from distsgd.core.files import replacing
+from distsgd.core.files import write_text
 from distsgd.errors import ConfigError
 
 
@@ -32,8 +32,7 @@ def saved(graph: Any, results_dir: Path) -> list[tuple[str, Any]]:
     path = results_dir.expanduser() / "graphs" / f"{digest[:16]}.json"
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        with replacing(path) as draft:
-            draft.write_text(text)
+        write_text(path, text)
     except OSError as error:
         raise ConfigError("results_dir", results_dir, f"cannot take the graph ({error})", "choose another") from None
     name = getattr(graph, "name", "") or f"graph-{digest[:6]}"

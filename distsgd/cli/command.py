@@ -1,24 +1,18 @@
-"""Checks the user's command before it starts, and finds the files that it has written."""
+"""Checks the user's command before it starts, and recognises it at a later start."""
 
 import contextlib
-import math
 import os
 import re
 import shlex
 import shutil
-import stat
 import zlib
-from collections import deque
-from collections.abc import Collection, Iterable, Iterator, Sequence
-from itertools import islice
+from collections.abc import Sequence
 from pathlib import Path
 
 from distsgd.errors import ConfigError, require
 
 RUNNERS = re.compile(r"python[\d.]*|torchrun|accelerate|(ba|z)?sh")
 SCRIPT_OR_CODE = re.compile(r"-\w*[cm].*|--module|[^-][^=]*\.(py|sh)")
-MOST_ENTRIES = 20_000  # of each folder that is searched for results; it may hold a dataset
-LOGS = ".log", ".out"
 LARGEST_SCRIPT = 1 << 20  # bytes
 
 
@@ -80,38 +74,3 @@ def _content(path: Path) -> bytes:
         if path.is_file() and path.stat().st_size < LARGEST_SCRIPT:
             return path.read_bytes()
     return b""
-
-
-def written_since(
-    time_s: float, besides: Iterable[Path], outside: Iterable[Path] = (), until_s: float = math.inf
-) -> list[str]:
-    """Return the files that have got content since then, but no logs. The largest is first.
-
-    They lie below the working folder, or at or below one of the paths `outside` it.
-    """
-    sizes = {}
-    skipped = {Path.cwd(), *(each.resolve() for each in besides)}
-    for root in (Path(), *(each for each in outside if each not in skipped)):
-        for path in islice(_below(root, skipped), MOST_ENTRIES):
-            with contextlib.suppress(OSError):
-                found = path.lstat()
-                is_new = stat.S_ISREG(found.st_mode) and time_s <= found.st_mtime < until_s
-                if is_new and path.suffix not in LOGS and not _is_our_output(found) and os.access(path, os.R_OK):
-                    sizes[str(path)] = found.st_size
-    return sorted(filter(sizes.get, sizes), key=lambda name: -sizes[name])
-
-
-def _below(root: Path, skipped: Collection[Path]) -> Iterator[Path]:
-    """Yield a path and all below it that is not hidden, level by level."""
-    yield root
-    folders = deque([root])
-    while folders:
-        with contextlib.suppress(OSError), os.scandir(folders.popleft()) as entries:
-            for entry in (each for each in entries if not each.name.startswith((".", "__"))):
-                yield (path := Path(entry.path))
-                if entry.is_dir(follow_symlinks=False) and path.absolute() not in skipped:
-                    folders.append(path)
-
-
-def _is_our_output(file: os.stat_result) -> bool:
-    return any(os.path.samestat(file, os.fstat(descriptor)) for descriptor in (1, 2))

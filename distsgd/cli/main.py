@@ -29,6 +29,7 @@ from distsgd.core.network.tls import SecretError
 from distsgd.core.output import survive_lost_output
 from distsgd.entry_points import version
 from distsgd.errors import ConfigError, DistsgdError, require
+lazy from distsgd.cli import fetching, launcher, starting, status, stopping  # `fetching` loads torch
 
 PLACE = "tcp://HOST:PORT/NAME, a bucket such as s3://BUCKET/NAME, or a shared folder"
 EXAMPLE = "distsgd join tcp://HOST:29500/run-1 --machines 2 -- python train.py"
@@ -112,11 +113,8 @@ def main(words: Sequence[str] | None = None) -> None:
     try:
         sys.exit(_run(options, words[end + 1 :]))
     except (DistsgdError, OSError) as error:
-        text = (
-            f"cannot use {getattr(options, 'place', None) or 'a file'}: {reason(error)}"
-            if isinstance(error, OSError)
-            else error
-        )
+        place = getattr(options, "place", None) or "a file"
+        text = f"cannot use {place}: {reason(error)}" if isinstance(error, OSError) else error
         print(f"distsgd: {plain(text)}", file=sys.stderr)
         sys.exit(2 if isinstance(error, ConfigError) else 1)
     except KeyboardInterrupt:
@@ -124,8 +122,6 @@ def main(words: Sequence[str] | None = None) -> None:
 
 
 def _run(options: argparse.Namespace, command: list[str]) -> int:
-    from distsgd.cli import fetching, status, stopping
-
     if options.name == "serve":
         serve_until_stopped(options.address, options.folder)
         return 0
@@ -154,16 +150,13 @@ def _run(options: argparse.Namespace, command: list[str]) -> int:
 
 
 def _train(options: argparse.Namespace, command: list[str]) -> int:
-    from distsgd.cli import starting
-    from distsgd.cli.launcher import Launcher, Plan
-
     _check_join(options, command)
     survive_lost_output()
     flags = options.machines, options.method, _settings(options.set), options.own_data, options.save_every
-    plan = Plan(command, options.folder, options.restarts, *flags, options.batch, is_start=options.name == "start")
-    plan = plan._replace(own_files=options.own_files)
+    plan = launcher.Plan(command, options.folder, options.restarts, *flags, options.batch)
+    plan = plan._replace(is_start=options.name == "start", own_files=options.own_files)
     if not plan.is_start:
-        return Launcher(_store(options), plan).run()
+        return launcher.Launcher(_store(options), plan).run()
     remedy = "leave out one of them. A PLACE with a new name begins a new run"
     require(not (options.new and options.place), "--new", ..., "chooses a place, so it takes no PLACE", remedy)
     for_all = ["--method", options.method] if options.method else []

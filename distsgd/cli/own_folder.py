@@ -53,16 +53,21 @@ def lock_folder(root: Path, store: Store, stack: contextlib.ExitStack) -> Path:
     """Lock a folder that no other launcher uses. Several may share a disk."""
     numbered = (_parent(root, store) / str(number) for number in itertools.count())
     for folder in itertools.chain(folders_of(root, store), numbered):
-        try:
-            folder.mkdir(parents=True, exist_ok=True)
-            lock = stack.enter_context((folder / "lock").open("w"))
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            continue
-        except OSError as error:
-            raise unusable(root, error) from None
-        return folder
+        if try_lock(root, folder / "lock", stack):
+            return folder
     raise AssertionError
+
+
+def try_lock(root: Path, file: Path, stack: contextlib.ExitStack) -> bool:
+    """Hold a file in --folder until the stack closes. Return False if another process has it."""
+    try:
+        file.parent.mkdir(parents=True, exist_ok=True)
+        fcntl.flock(stack.enter_context(file.open("w")), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    except OSError as error:
+        raise unusable(root, error) from None
+    return True
 
 
 def unusable(root: Path, error: OSError) -> ConfigError:

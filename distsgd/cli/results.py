@@ -1,16 +1,22 @@
 """Finds what a script has saved after its trainings, and copies that before the script runs again without them."""
 
+import contextlib
 import math
+import os
 import shutil
-from collections.abc import Iterator, Sequence
+import stat
+from collections import deque
+from collections.abc import Collection, Iterator, Sequence
+from itertools import islice
 from pathlib import Path
 
-from distsgd.cli.command import written_since
 from distsgd.core.files import Row, read_json, replacing, write_json
 from distsgd.core.joined import Joined
 from distsgd.core.script_process import paths_outside
 
 MOST_RESULTS = 40  # files of one training
+MOST_ENTRIES = 20_000  # of each folder that is searched; it may hold a dataset
+LOGS = ".log", ".out"
 COPIES = "results"
 ORIGINS = "results.json"
 OUTSIDE = "__root__"  # the folder among the copies that stands for /
@@ -26,9 +32,19 @@ class Results:
         self._besides = besides
 
     def since(self, time_s: float, until_s: float = math.inf) -> list[str]:
+        """Return the files that have got content since then, but no logs. The largest is first."""
         named = [path for each in self.joined.trainings.values() for path in each["paths"]]
-        outside = [*map(Path, paths_outside([*named, *self._words]))]
-        return written_since(time_s, self._besides, outside, until_s)[:MOST_RESULTS]
+        skipped = {Path.cwd(), *(each.resolve() for each in self._besides)}
+        outside = [each for each in map(Path, paths_outside([*named, *self._words])) if each not in skipped]
+        sizes = {}
+        for root in (Path(), *outside):
+            for path in islice(_below(root, skipped), MOST_ENTRIES):
+                with contextlib.suppress(OSError):
+                    found = path.lstat()
+                    is_new = stat.S_ISREG(found.st_mode) and time_s <= found.st_mtime < until_s
+                    if is_new and path.suffix not in LOGS and not _is_our_output(found) and os.access(path, os.R_OK):
+                        sizes[str(path)] = found.st_size
+        return sorted(filter(sizes.get, sizes), key=lambda name: -sizes[name])[:MOST_RESULTS]
 
     def after_last_step(self) -> list[str]:
         """Return the results of the last training that has reached its end."""
@@ -76,3 +92,19 @@ class Results:
         self._copy_of(name).parent.mkdir(parents=True, exist_ok=True)
         with replacing(self._copy_of(name)) as draft:
             shutil.copy2(name, draft)
+
+
+def _below(root: Path, skipped: Collection[Path]) -> Iterator[Path]:
+    """Yield a path and all below it that is not hidden, level by level."""
+    yield root
+    folders = deque([root])
+    while folders:
+        with contextlib.suppress(OSError), os.scandir(folders.popleft()) as entries:
+            for entry in (each for each in entries if not each.name.startswith((".", "__"))):
+                yield (path := Path(entry.path))
+                if entry.is_dir(follow_symlinks=False) and path.absolute() not in skipped:
+                    folders.append(path)
+
+
+def _is_our_output(file: os.stat_result) -> bool:
+    return any(os.path.samestat(file, os.fstat(descriptor)) for descriptor in (1, 2))

@@ -64,9 +64,9 @@ def time_saved(splits: Iterable[Row]) -> float | None:
     return min((each for each in counts if each is not None), default=None)
 
 
-def is_exact(splits: Iterable[Row]) -> bool:
+def exactness(splits: list[Row]) -> Row:
     """If a script has skipped a batch of the last step, only its own machine knows of it."""
-    return all(each.get("is_exact") is not False for each in splits)
+    return {"is_exact": all(each.get("is_exact") is not False for each in splits), "reasons": reasons_of(splits)}
 
 
 def reasons_of(splits: Iterable[Row]) -> list[str]:
@@ -146,8 +146,7 @@ def summary(own: Row, records: Mapping[int, Row], batch: str = GROW) -> Iterator
     splits = [mapping(each.get("split")) for each in [own, *(records[rank] for rank in worked)]]
     if batch == SPLIT and unit == "steps" and len(worked) > 1:
         splits.append({"is_exact": False, "reasons": [HAS_GROWN]})
-    of_all = {"saved_s": saved_s, "is_exact": is_exact(splits), "reasons": reasons_of(splits)}
-    yield from about_split(splits[0] | of_all)
+    yield from about_split(splits[0] | exactness(splits) | {"saved_s": saved_s})
     if unit == "steps" and totals["has_lacked"]:
         yield f"A MACHINE WAS MISSING for a part of the training{_missing_data(totals['data_share'])}"
 

@@ -6,14 +6,12 @@ start.lock   held while it runs
 """
 
 import contextlib
-import fcntl
 import json
 import os
-from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from distsgd.cli.own_folder import name_of, unusable
+from distsgd.cli.own_folder import name_of, try_lock, unusable
 from distsgd.core.files import json_or_problem, replacing
 from distsgd.errors import ConfigError, require
 
@@ -75,20 +73,11 @@ class StartedRuns:
         except OSError as error:
             raise unusable(self.root, error) from None
 
-    @contextlib.contextmanager
-    def locked(self) -> Iterator[None]:
+    def lock(self, stack: contextlib.ExitStack) -> None:
         """Allow one start at a time, so that `distsgd stop` without a place has one meaning."""
-        with contextlib.ExitStack() as stack:
-            try:
-                self.root.mkdir(parents=True, exist_ok=True)
-                lock = stack.enter_context((self.root / "start.lock").open("w"))
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                remedy = "join its run with the line that it has printed, stop it, or name another --folder"
-                raise ConfigError("--folder", self.root, "another distsgd start is running with it", remedy) from None
-            except OSError as error:
-                raise unusable(self.root, error) from None
-            yield
+        is_free = try_lock(self.root, self.root / "start.lock", stack)
+        remedy = "join its run with the line that it has printed, stop it, or name another --folder"
+        require(is_free, "--folder", self.root, "another distsgd start is running with it", remedy)
 
 
 def in_full(place: str) -> str:

@@ -22,7 +22,8 @@ from distsgd.core.own_code import edited_files
 def start(place: str | None, plan: Plan, flags: Sequence[str], is_new: bool) -> int:
     """Return the exit code. The other machines need the `flags` too."""
     runs = StartedRuns(plan.folder)
-    with runs.locked():
+    with contextlib.ExitStack() as stack:
+        runs.lock(stack)
         known = runs.read()
         command = shlex.join(plan.command)
         typed_in = os.path.relpath(os.curdir, runs.root)

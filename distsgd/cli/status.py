@@ -119,8 +119,7 @@ def _furthest(rows: list[Row]) -> Row:
     training = [row for row in working if row["state"] == "training"]
     newest = max(training or working, key=lambda row: row["step"] or 0, default={})
     together = training or screen.furthest(working)
-    exactness = {"is_exact": screen.is_exact(together), "reasons": screen.reasons_of(together)}
-    return newest | exactness | {"saved_s": screen.time_saved(together)}
+    return newest | screen.exactness(together) | {"saved_s": screen.time_saved(together)}
 
 
 def _times(launcher: Row, row: Row) -> Row:

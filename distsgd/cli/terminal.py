@@ -1,6 +1,5 @@
 """Prints for people. What comes from another machine stays text."""
 
-import math
 import sys
 from collections.abc import Sequence
 from typing import Any
@@ -20,7 +19,7 @@ def mapping(value: Any) -> dict[str, Any]:
 
 def number(value: Any) -> float | None:
     """Check a number in another machine's record."""
-    return value if isinstance(value, int | float) and abs(value) < 1e18 and math.isfinite(value) else None
+    return value if isinstance(value, int | float) and abs(value) < 1e18 else None
 
 
 def duration(seconds: float | None) -> str:

@@ -16,7 +16,7 @@ from safetensors.torch import load_file
 from torch import nn
 from transformers import AutoConfig, AutoModelForCausalLM
 
-from distsgd.cli import current_model
+from distsgd.cli import fetching
 from distsgd.cli.main import main
 from distsgd.cli.model_files import Model, Output
 from distsgd.errors import ConfigError
@@ -247,9 +247,9 @@ def test_after_ctrl_c_fetch_gives_the_last_step_and_says_that_another_machine_we
 @pytest.mark.parametrize("has_begun", [False, True])
 def test_fetch_looks_again_if_a_record_may_lag_behind_the_first_steps(monkeypatch, before, has_begun):
     states = iter([before, "training" if has_begun else before])
-    monkeypatch.setattr(current_model.status, "machines", lambda _: [{"state": next(states), "restarts": 0}])
-    monkeypatch.setattr(current_model.seats, "BEAT_S", 0)
-    assert current_model._is_training(None) == has_begun
+    monkeypatch.setattr(fetching.status, "machines", lambda _: [{"state": next(states), "restarts": 0}])
+    monkeypatch.setattr(fetching.seats, "BEAT_S", 0)
+    assert fetching._is_training(None) == has_begun
 
 
 @with_machines

@@ -123,7 +123,7 @@ def test_wrong_words_are_refused_before_anything_starts(words, text, capsys, mon
 
 
 def test_the_commands_load_neither_torch_nor_hydra_nor_pandas(tmp_path):
-    code = "import sys; from distsgd.cli import main, launcher, status, stopping, fetching\n"
+    code = "import sys; from distsgd.cli import main, launcher, starting, status, stopping\n"
     code += "assert not {'torch', 'hydra', 'pandas', 'typer', 'rich'} & {*sys.modules}"
     subprocess.run(python(code), check=True, timeout=100)
     assert "join" in subprocess.check_output([*DISTSGD, "--help"], text=True, env=os.environ, timeout=100)

@@ -1,6 +1,5 @@
 """Makes an accelerator save the workers' average, and resume each rank from its own file."""
 
-import inspect
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -96,7 +95,8 @@ def load_state(accelerator: Accelerator, input_dir: Any = None, load_kwargs: Any
         hooks.enter_context(accelerator.register_load_state_pre_hook(load_own))
         for each in accelerator._optimizers:
             hooks.enter_context(each.optimizer.register_load_state_dict_pre_hook(choose, prepend=True))
-        _load(accelerator, input_dir, {"mmap": True} | (load_kwargs or {}), kwargs | {"map_location": "cpu"})
+        mapped = {"mmap": True} | (load_kwargs or {})
+        type(accelerator).load_state(accelerator, input_dir, load_kwargs=mapped, **kwargs | {"map_location": "cpu"})
     if own.get("scaler") and accelerator.scaler:  # each worker has its own overflows
         accelerator.scaler.load_state_dict(own["scaler"])
     if loop:
@@ -110,19 +110,13 @@ def _load_without_method(accelerator: Accelerator, folder: Any, load_kwargs: Any
         stack.enter_context(accelerator.register_load_state_pre_hook(lambda _, path: used.append(path)))
         for each in accelerator._optimizers:
             stack.enter_context(rank_files.without_the_method(each, is_sharded=True))
-        _load(accelerator, folder, load_kwargs, kwargs)
+        type(accelerator).load_state(accelerator, folder, load_kwargs=load_kwargs, **kwargs)
     return Path(used[0])
 
 
 def _label_of(optimizer: DistributedOptimizer) -> list[int]:
     """Return checksums of the weights. They tie a rank's file to FSDP2's files, which a later run may overwrite."""
     return [fingerprint(each.detach()) for each in parameters_of(optimizer)]
-
-
-def _load(accelerator: Accelerator, folder: Any, load_kwargs: Any, kwargs: dict[str, Any]) -> None:
-    load = type(accelerator).load_state
-    newer = {"load_kwargs": load_kwargs} if "load_kwargs" in inspect.signature(load).parameters else {}
-    load(accelerator, folder, **newer, **kwargs)
 
 
 @contextmanager

@@ -21,11 +21,12 @@ OWN = {"training", "_current_fx_name", "_metric_attributes"}  # Lightning sets t
 class SharedValidation:
     """`validation_step` works by side effects, so the machines share the calls of the model inside it."""
 
+    _passes: Passes  # from `begin`
+
     def __init__(self, trainer: Any) -> None:
         self.trainer = trainer
         self._loop = trainer.fit_loop.epoch_loop.val_loop
         self._evaluation: Evaluation | None = None
-        self._passes: Passes | None = None
         self._patches = ExitStack()
         self._loaders: set[int] = set()  # of which this machine has computed a batch
         self._is_inside = False  # a call of the model
@@ -55,7 +56,7 @@ class SharedValidation:
     def end(self) -> None:
         """The checkpoints that follow are true again."""
         self._patches.close()
-        if self._evaluation and self._passes:
+        if self._evaluation:
             MUTING.follow(self._passes.participant)
             if self._evaluation.is_added and self._is_partial:
                 self._passes.split.note_short_evaluation(has_left_traces=self._module_trace() != self._before)
@@ -85,7 +86,7 @@ class SharedValidation:
         if evaluation.begin_batch() or is_needed:
             self._loaders.add(loader)
             step(batch, number, loader, *rest)
-        if evaluation.is_added and self._passes and self._is_partial:
+        if evaluation.is_added and self._is_partial:
             shortening.note(self._passes.participant)
         if evaluation.is_done and is_last_loader and loader in self._loaders:
             raise StopIteration  # Lightning's own way to leave its loop
