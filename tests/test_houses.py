@@ -39,7 +39,6 @@ LIBRARY = {  # the packages of distsgd/ that work without the runner, and what e
 }
 ON_DEMAND = {
     "text.py": {"charset_normalizer"},
-    "tls.py": {"cryptography"},
     "bucket.py": {"obstore"},
     "graph_files.py": {"networkx", "scipy"},
 }

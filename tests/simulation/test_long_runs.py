@@ -6,9 +6,6 @@ from dataclasses import replace
 import pytest
 from scenarios import METHODS, Fault, Scenario, simulate
 
-from distsgd.core.elastic.connections import Connections
-from distsgd.core.environment import env
-
 pytestmark = pytest.mark.usefixtures("one_thread")
 MODEL_BYTES = 400_000
 SHORT = Scenario(steps=12, faults=[])
@@ -142,27 +139,3 @@ def test_checkpoints_of_one_step_from_different_trainings_are_not_taken_for_equa
         models_sent_to_begin(Scenario(seed, 2, steps=3, values=MODEL_BYTES // 4), tmp_path / name, start=seed)
     shutil.copytree(tmp_path / "b/1", tmp_path / "a/1", dirs_exist_ok=True)
     assert models_sent_to_begin(Scenario(2, 2, steps=6, values=MODEL_BYTES // 4), tmp_path / "a", start=0) > 1
-
-
-def as_if_released(rank, monkeypatch):
-    def as_released(links, name, key, parts=()):
-        if key == ("beat",) and env.current_thread().process.rank == rank:
-            parts = [{key: value for key, value in parts[0].items() if key != "activity"}, parts[1]]
-        send(links, name, key, parts)
-
-    send = Connections.send
-    monkeypatch.setattr(Connections, "send", as_released)
-
-
-def test_members_say_why_they_do_not_admit_an_earlier_release(monkeypatch):
-    as_if_released(1, monkeypatch)
-    training = simulate(Scenario(workers=2, steps=20, late_s={1: 70}))
-    assert len(said(training, "worker 0 does not admit a worker of an earlier release")) == 1
-    assert not said(training, "joined")
-
-
-def test_a_worker_does_not_join_an_earlier_release(monkeypatch):
-    as_if_released(0, monkeypatch)
-    [error] = simulate(Scenario(workers=2, late_s={1: 80})).world.errors
-    assert error.startswith("worker 1")
-    assert "is an earlier release on worker 0" in error

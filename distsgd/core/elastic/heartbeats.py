@@ -25,10 +25,6 @@ class Heartbeats:
         roster = self.roster
         if not peer.status:
             roster.beat_now.set()  # the others wait to learn whom this worker hears
-            if "activity" not in status and roster.has_state:
-                self.settings.say_soon(
-                    "does not admit a worker of an earlier release; install the same on all machines"
-                )
         if status["pieces"] > peer.status.get("pieces", 0) or Activity.of(status).uploads:
             roster.progress_s = env.now()
         peer.status = status

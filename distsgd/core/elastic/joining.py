@@ -186,7 +186,6 @@ class _Wait:
             return True
         if self.follower is not None and self.follower.is_broken:
             return False
-        _check_release(membership, reachable)
         directory = membership.directory
         for entry in directory.living().values():
             if entry.peer.name in view.members.values():
@@ -292,12 +291,6 @@ class _Wait:
         return RunFailedError(
             f"after timeout_s={self.settings.timeout_s:g}, worker {self.settings.rank} still {problem}"
         )
-
-
-def _check_release(membership: Membership, reachable: dict[int, str]) -> None:
-    if earlier := [rank for rank, name in reachable.items() if "activity" not in membership.links.peer(name).status]:
-        problem = f"is an earlier release on {named(earlier)}, whose messages differ"
-        raise ConfigError("distsgd", ..., problem, "install the same release on all machines")
 
 
 def _other_secret(own: list[int], others: list[int]) -> ConfigError:

@@ -139,7 +139,7 @@ class Roster:
         members = {*view.members.values()}
 
         def is_ready(status: dict[str, Any]) -> bool:
-            return "activity" in status and status["offered"] is not None and members <= {*status["hears"]}
+            return status["offered"] is not None and members <= {*status["hears"]}
 
         return {rank: name for rank, name in outside.items() if is_ready(self.links.peer(name).status)}
 

@@ -31,7 +31,7 @@ Relay = Callable[[str, str, Callable[[], bool]], Stream | None]  # see `Store.re
 STREAM_S, MOST_STREAMS = 0.008, 16  # a link gets one stream for each so many seconds of its round trip
 RELAYED_STREAMS = 32  # for all links of a worker together, because each takes one of the server's open files
 DIRECT_STREAMS = 512  # the same for its own open files, of which it may have only 1,024
-PINGS, ANSWERS_PINGS = 6, b"+"  # earlier releases greet with "."
+PINGS = 6
 HEAD_START_S = 0.25  # of each address before the next
 LONGEST_RETRY_S = 2.0
 MOST_HELLO_BYTES = 512
@@ -131,10 +131,10 @@ class Dialler:
                 plain = stack.enter_context(contextlib.closing(opened(index)))
                 stream, sent_s = self._security.open(plain, is_server=False), time.monotonic()
                 stream.sendall(framed_json([name, self.name, label, index]))
-                answers, trip_s = read(stream, 1) == ANSWERS_PINGS, time.monotonic() - sent_s
+                read(stream, 1)
                 if index or not isinstance(plain, socket.socket):
                     return stream, 0.0
-                return stream, _shortest_trip_s(stream, trip_s) if answers else trip_s
+                return stream, _shortest_trip_s(stream, time.monotonic() - sent_s)
 
             first, trip_s = greeted(0)
             count = min(1 + int(trip_s / STREAM_S), self._most_relayed if is_relayed else self._most_direct)
@@ -157,7 +157,7 @@ class Dialler:
             match read_json(stream, MOST_HELLO_BYTES):
                 case [self.name, str(name), str(label), int(index)]:
                     self._listener.trust(plain)
-                    stream.sendall(ANSWERS_PINGS)
+                    stream.sendall(b".")
                 case _:
                     raise ProtocolError("it is meant for an earlier worker with this port")
             if index:

@@ -1,28 +1,24 @@
 """TLS 1.3 between those who know DISTSGD_SECRET.
 
-Python has pre-shared keys only from 3.13 on. So scrypt turns the secret into an Ed25519 key, and each side accepts only
-the certificate of that key. The key is never written to a disk.
+scrypt turns the secret into a pre-shared key. The server has no certificate and the client trusts none, so only that
+key can complete a handshake.
 """
 
 import contextlib
-import datetime
 import hashlib
-import importlib.util
 import logging
 import os
 import ssl
 import threading
-from collections.abc import Iterator
 from functools import cache
 from typing import Any
 
 from distsgd.core.network.streams import BLOCK, ProtocolError, Stream, read
-from distsgd.errors import require
 
 VARIABLE = "DISTSGD_SECRET"
 NEW_SECRET = "make one with `openssl rand -hex 16`, and export the same on all machines"
 SHORT_SECRET = 16  # characters
-GREETINGS = {False: b"distsgd1-", True: b"distsgd1+"}  # by whether TLS follows
+GREETINGS = {False: b"distsgd2-", True: b"distsgd2+"}  # by whether TLS follows. The number turns other versions away
 log = logging.getLogger("distsgd")
 
 
@@ -112,38 +108,13 @@ def _contexts(secret: bytes) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     """Return the contexts of a client and of a server."""
     if len(secret) < SHORT_SECRET:
         log.warning("distsgd: %s is so short that a stranger may guess it; %s", VARIABLE, NEW_SECRET)
-    require(importlib.util.find_spec("cryptography"), VARIABLE, ..., "needs a package", "pip install cryptography")
-    certificate, key = _identity(secret)
+    key = hashlib.scrypt(secret, salt=b"distsgd pre-shared key", n=1 << 14, r=8, p=1, dklen=32)
     client, server = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    server.num_tickets = 0
     for context in (client, server):
-        context.check_hostname, context.verify_mode = False, ssl.CERT_REQUIRED
         context.minimum_version = ssl.TLSVersion.TLSv1_3
-        with _as_path(certificate) as certificate_path, _as_path(key) as key_path:
-            context.load_cert_chain(certificate_path, key_path)
-        context.load_verify_locations(cadata=certificate.decode())
+        context.set_ciphersuites("TLS_AES_128_GCM_SHA256")  # such a key needs SHA-256, and would get the slower ChaCha
+    client.check_hostname = False
+    client.set_psk_client_callback(lambda _: ("distsgd", key))
+    server.set_psk_server_callback(lambda _: key)
+    server.num_tickets = 0
     return client, server
-
-
-@contextlib.contextmanager
-def _as_path(content: bytes) -> Iterator[str]:
-    """`ssl` reads keys only from a path. This is a pipe, because conda's Python has no `os.memfd_create`."""
-    reader, writer = os.pipe()
-    with os.fdopen(reader, "rb"):
-        with os.fdopen(writer, "wb") as file:
-            file.write(content)
-        yield f"/dev/fd/{reader}"
-
-
-def _identity(secret: bytes) -> tuple[bytes, bytes]:
-    """Return the certificate and its key as PEM. They depend only on the secret, and hold whatever a clock says."""
-    from cryptography import x509
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-
-    key = Ed25519PrivateKey.from_private_bytes(hashlib.scrypt(secret, salt=b"distsgd", n=1 << 14, r=8, p=1, dklen=32))
-    name = x509.Name.from_rfc4514_string("CN=distsgd")
-    draft = x509.CertificateBuilder().subject_name(name).issuer_name(name).public_key(key.public_key()).serial_number(1)
-    draft = draft.not_valid_before(datetime.datetime(1970, 1, 1)).not_valid_after(datetime.datetime(9999, 1, 1))
-    certificate = draft.sign(key, None).public_bytes(Encoding.PEM)
-    return certificate, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())

@@ -3,6 +3,8 @@
 import contextlib
 import errno
 import os
+import socket
+import ssl
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -21,7 +23,7 @@ from distsgd.core.meeting.folder import Folder
 from distsgd.core.meeting.server import Server
 from distsgd.core.network import sockets
 from distsgd.core.network.sockets import Address
-from distsgd.core.network.tls import Security
+from distsgd.core.network.tls import SecretError, Security
 
 
 @pytest.fixture(autouse=True)
@@ -98,10 +100,27 @@ def test_a_wrong_secret_is_refused_and_disturbs_nobody(client, monkeypatch, secr
     assert client.get("key") == b"value"
 
 
+def test_a_client_without_the_key_is_refused_even_if_it_trusts_anybody(client):
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    security = Security()
+    security._contexts = context, context
+    with sockets.connect(client.address) as connection, pytest.raises(SecretError):
+        security.open(connection, is_server=False)
+
+
+def test_an_earlier_release_is_turned_away_at_the_greeting():
+    own, other = socket.socketpair()
+    with own, other:
+        other.sendall(b"distsgd1+")
+        with pytest.raises(ConnectionError, match="another version of distsgd"):
+            Security().open(own, is_server=False)
+
+
 def test_idle_and_foreign_connections_keep_nobody_out(client, monkeypatch):
     monkeypatch.setattr(sockets, "MOST_STRANGERS", 3)
     with contextlib.ExitStack() as stack:
-        for text in [b"", b"GET / HTTP/1.1\r\n\r\n", b"distsgd1+no TLS follows"] * 3:
+        for text in [b"", b"GET / HTTP/1.1\r\n\r\n", b"distsgd2+no TLS follows"] * 3:
             stack.enter_context(sockets.connect(client.address)).sendall(text)
         assert client.create("key", b"")
 
