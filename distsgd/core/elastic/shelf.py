@@ -5,13 +5,16 @@ import os
 import shutil
 import tempfile
 import weakref
+from collections.abc import Iterable
 from typing import NamedTuple
 
 import torch
+from torch import Tensor
 
 from distsgd.core.elastic import packing
 from distsgd.core.elastic.packing import Pieces, State
-from distsgd.core.elastic.spool import SPARE_BYTES
+
+SPARE_BYTES = 64 << 20  # stay free on the disk, which may also hold the workers' records
 
 
 class Shelf:
@@ -22,8 +25,11 @@ class Shelf:
         weakref.finalize(self, self._file.close).atexit = False  # an upload may still read it then
 
     def put(self, state: State) -> "Shelved":
+        return self.put_pieces(packing.packed(state))
+
+    def put_pieces(self, pieces: Iterable[Tensor]) -> "Shelved":
         start = self.nbytes
-        for piece in packing.packed(state):
+        for piece in pieces:
             if shutil.disk_usage(tempfile.gettempdir()).free < SPARE_BYTES + len(piece):
                 raise OSError(errno.ENOSPC, "it is almost full")
             rest = piece.numpy().data
@@ -32,10 +38,11 @@ class Shelf:
                 rest, self.nbytes = rest[count:], self.nbytes + count
         return Shelved(self, start, self.nbytes - start)
 
-    def read(self, start: int, length: int) -> bytes:
-        if len(found := os.pread(self._file.fileno(), length, start)) < length:
+    def read(self, start: int, length: int) -> Tensor:
+        piece = torch.empty(length, dtype=torch.uint8, device="cpu")
+        if os.preadv(self._file.fileno(), [piece.numpy().data], start) < length:
             raise OSError(errno.EIO, "a temporary file is too short")
-        return found
+        return piece
 
 
 class Shelved(NamedTuple):
@@ -50,5 +57,5 @@ class Shelved(NamedTuple):
     def pieces(self) -> Pieces:
         start = self.start
         for length in self.lengths():
-            yield torch.frombuffer(bytearray(self.shelf.read(start, length)), dtype=torch.uint8)
+            yield self.shelf.read(start, length)
             start += length

@@ -5,7 +5,7 @@ import contextlib
 import dataclasses
 import enum
 import errno
-import io
+import os
 import shutil
 import tempfile
 import threading
@@ -18,7 +18,7 @@ import torch
 from torch import nn
 from torch.testing._internal.two_tensor import TwoTensor
 
-from distsgd.core.elastic import admitting, joining, packing, spool, timing, transfer
+from distsgd.core.elastic import admitting, joining, packing, shelf, spool, timing, transfer
 from distsgd.core.elastic.packing import packed, unpacked
 from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.core.elastic.settings import PeerSettings
@@ -100,27 +100,27 @@ def test_copy_on_write_vectors_are_read_without_a_copy_and_arrive_apart():
     assert torch.equal(state["x"].zero_() + state["lazy"], X)
 
 
-class SmallDisk(io.BytesIO):
+def write_to_small_disk(file, content, start, write=os.pwrite):
     """It takes a few bytes at a time, and is full in the middle of a piece."""
-
-    def write(self, content):
-        if self.tell() > 5.5 * PIECE:
-            raise OSError(errno.ENOSPC, "No space left on device")
-        return super().write(content[:300])
+    if start > 5.5 * PIECE:
+        raise OSError(errno.ENOSPC, "No space left on device")
+    return write(file, content[:300], start)
 
 
 @pytest.mark.parametrize("folder", ["fine", "missing", "almost full", "fills up"])
 def test_without_room_in_the_temporary_folder_a_state_waits_in_memory(folder, tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "missing" if folder == "missing" else tmp_path))
-    monkeypatch.setattr(spool, "SPARE_BYTES", shutil.disk_usage(tmp_path).total if folder == "almost full" else 0)
-    disk = SmallDisk()
+    monkeypatch.setattr(shelf, "SPARE_BYTES", shutil.disk_usage(tmp_path).total if folder == "almost full" else 0)
+    files, make = [], tempfile.TemporaryFile
+    monkeypatch.setattr(tempfile, "TemporaryFile", lambda **options: files.append(make(**options)) or files[-1])
     if folder == "fills up":
-        monkeypatch.setattr(tempfile, "TemporaryFile", lambda **_: disk)
+        monkeypatch.setattr(os, "pwrite", write_to_small_disk)
     kept = spool.Spool(packed({"x": X}))
-    assert disk.closed == (folder == "fills up")  # so the room is free again at once
+    assert all(each.closed for each in files) == (folder != "fine")  # so the room is free again at once
     assert torch.equal(unpacked(kept.pieces())["x"], X)
     assert ["TMPDIR" in each and str(tmp_path) in each for each in caplog.messages] == [True] * (folder != "fine")
     assert not [*tmp_path.iterdir()]
+    assert all(each.closed for each in files)
 
 
 class Team:
