@@ -1,7 +1,5 @@
 """The payload bytes that one process sends in a collective. Headers and retransmissions are not counted."""
 
-from collections.abc import Iterable
-
 
 def all_reduce_bytes(nbytes: int, ranks: int) -> int:
     """Count a ring all-reduce, in which each of N ranks sends 2 (N - 1) / N of the vector."""
@@ -11,8 +9,3 @@ def all_reduce_bytes(nbytes: int, ranks: int) -> int:
 def all_gather_bytes(nbytes: int, ranks: int) -> int:
     """Count a ring all-gather, in which each of N ranks passes on N - 1 shares of `nbytes`."""
     return (ranks - 1) * nbytes
-
-
-def message_bytes(parts: Iterable[int]) -> int:
-    """Count one message whose parts have these sizes."""
-    return sum(parts)

@@ -11,6 +11,7 @@ from typing import Any
 from torch import Tensor
 
 from distsgd.core.handles import Ready
+from distsgd.core.real.driver import drive
 from distsgd.core.vectors import as_it_is
 
 KIND = "kind"  # the key that says what an encoded dict stands for
@@ -29,21 +30,11 @@ def encode(value: Any) -> Any:
         fields = {name: encode(each) for name, each in state_of(value).items()}
         return {KIND: f"{type(value).__module__}:{type(value).__qualname__}", "fields": fields}
     if hasattr(value, "__await__"):
-        return {KIND: "handle", "value": encode(_value_of(value))}
+        return {KIND: "handle", "value": encode(drive(value))}  # a virtual handle is complete, and never waits
     raise TypeError(
         f"a checkpoint cannot hold a {type(value).__qualname__}: an algorithm's state is made of vectors, numbers, "
         "containers, dataclasses and handles"
     )
-
-
-def _value_of(handle: Any) -> Any:
-    steps = handle.__await__()
-    try:
-        request = next(steps)
-        while True:
-            request = steps.send(request.wait())  # only real processes get here: virtual handles are complete
-    except StopIteration as stop:
-        return stop.value
 
 
 def decode(value: Any) -> Any:

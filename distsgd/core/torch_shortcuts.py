@@ -31,22 +31,16 @@ def without_compiler() -> Iterator[None]:
     Torch imports it only to mark these methods as not to be compiled, and caches the marked method. We fill that cache
     for the duration of the block. A version of torch with another cache imports the compiler as usual.
     """
-    unmarked = spare_the_compiler()
-    try:
-        yield
-    finally:
-        for method in unmarked:
-            vars(method).pop("__dynamo_disable", None)
-
-
-def spare_the_compiler() -> list[Any]:
-    """Fill the cache that `without_compiler` describes, and leave it filled. Return the methods that were not in it."""
     names = ("add_param_group", "state_dict", "load_state_dict", "zero_grad")
     methods = [inspect.unwrap(getattr(Optimizer, name)) for name in names]
     unmarked = [method for method in methods if "__dynamo_disable" not in vars(method)]
     for method in unmarked:
         vars(method)["__dynamo_disable"] = method
-    return unmarked
+    try:
+        yield
+    finally:
+        for method in unmarked:
+            vars(method).pop("__dynamo_disable", None)
 
 
 def runs_again(backward: Callable[[], object]) -> bool:

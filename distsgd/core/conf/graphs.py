@@ -127,12 +127,20 @@ def graph_for(
     method: str,
     tell: Tell | None = None,
 ) -> Graph | None:
-    """Return the graph on which a method runs. With `tell`, also look for what the user should know about it."""
-    per_epoch = iterations_per_epoch * gossip_rate(algorithm)
-    graph = checked_graph(node, algorithm.topology, size, per_epoch, name, method, tell)
-    if graph is None:
+    """Return the graph on which a method runs. With `tell`, also look for what the user should know about it.
+
+    Errors use the names of the topology and the method.
+    """
+    needed = algorithm.topology
+    if isinstance(node, dict) and node.get("_target_") is None and not {"phases", "sequence"} & set(node):
+        require(needed == "none", "topology", name, f"{method} needs one, e.g. topology=ring")
         return None
-    if algorithm.topology == "tree":
+    require(needed != "none", "topology", name, f"{method} uses no topology", "leave it out")
+    per_epoch = iterations_per_epoch * gossip_rate(algorithm)
+    graph = node if isinstance(node, Topology) else make_schedule(node, size, per_epoch, name, tell)
+    check_size(graph, size, name)
+    _check_kind(graph, needed, name, method)
+    if needed == "tree":
         assert isinstance(graph, Topology)
         return _spanning_tree(graph, name, method, tell)
     if tell is not None:
@@ -140,25 +148,8 @@ def graph_for(
     return graph
 
 
-def checked_graph(
-    node: Node | Topology,
-    needed: str,
-    size: int,
-    iterations_per_epoch: int | Fraction,
-    name: str,
-    method: str,
-    tell: Tell | None = None,
-) -> Topology | Phases | None:
-    """Return the graph if it is of the `needed` kind. Errors use the names of the topology and the method."""
-    refusal = partial(ConfigError, "topology", name)
-    if isinstance(node, dict) and node.get("_target_") is None and not {"phases", "sequence"} & set(node):
-        if needed != "none":
-            raise refusal(f"{method} needs one, e.g. topology=ring")
-        return None
-    if needed == "none":
-        raise refusal(f"{method} uses no topology", "leave it out")
-    graph = node if isinstance(node, Topology) else make_schedule(node, size, iterations_per_epoch, name, tell)
-    check_size(graph, size, name)
+def _check_kind(graph: Topology | Phases, needed: str, name: str, method: str) -> None:
+    refusal, size = partial(ConfigError, "topology", name), graph.size
     if needed in ("static", "tree") and not (isinstance(graph, Topology) and graph.period == 1):
         examples = "chain or tree" if needed == "tree" else "ring, complete or torus"
         raise refusal(f"{method} needs neighbours that stay the same", f"use topology={examples}")
@@ -169,7 +160,6 @@ def checked_graph(
     if needed == "bipartite" and (problem := _not_in_pairs(graph)):
         remedy = "use nodes=2, 4, ... and " if size % 2 else "use "
         raise refusal(f"{method} needs pairs of an even and an odd rank, {problem}", f"{remedy}topology={IN_PAIRS}")
-    return graph
 
 
 def check_size(graph: Graph, workers: int, name: str) -> None:

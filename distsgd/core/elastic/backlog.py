@@ -53,10 +53,6 @@ class Backlog:
         states = [state] if state else []  # the thread takes it out, so that it is freed once it is sent
         membership.spawn(lambda: self._send(states), "backlog")
 
-    @property
-    def is_delivered(self) -> bool:
-        return self._transfer.taken(self.peer) == self._count
-
     def add(self, copy: StateCopy) -> list[int]:
         """Return the numbers of its first piece and of the one after its last, for `Delivery.take`."""
         with self.membership.changed:

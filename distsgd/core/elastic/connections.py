@@ -4,7 +4,6 @@ A message is a JSON header and the bytes of its tensors.
 """
 
 import contextlib
-import os
 import queue
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -17,11 +16,12 @@ from distsgd.core.environment import env
 from distsgd.core.network.dialling import Dialler, Link, Relay
 from distsgd.core.network.sockets import Address
 from distsgd.core.network.streams import ProtocolError, Stream, framed_json, interrupt, read_json
+from distsgd.core.resources import installed_memory
 
 Key = tuple[Any, ...]  # identifies a message; it holds only text and numbers
 Padding = Callable[[list[Tensor]], list[Tensor]]  # returns the zeros that give a message its modelled size
 SMALL = 1 << 16  # a shorter message is sent in one piece
-MEMORY_BYTES = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+MEMORY_BYTES = installed_memory()
 MOST_BYTES = MEMORY_BYTES // 2  # of one message
 DTYPES = {name: each for name, each in vars(torch).items() if isinstance(each, torch.dtype) and name[0] != "q"}
 

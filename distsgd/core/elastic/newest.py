@@ -33,22 +33,21 @@ def newest_of_all(
     return opened(arrived, transport.local, make_room)
 
 
+def _of_all(transport: ElasticTransport, *row: int) -> dict[int, list[int]]:
+    rows = transport.sum_now(torch.tensor(row, device="cpu"), "gather", step=0).rows()
+    return {rank: each.tolist() for rank, each in rows.items()}
+
+
 def _shared_already(transport: ElasticTransport, own: State, saved_with: object) -> State | None:
     """Return this worker's state, if it will do. It gets the first worker's origin."""
     local, origin = transport.local, own.get(ORIGIN, 0)
-
-    def of_all(*row: int) -> list[list[int]]:
-        rows = transport.sum_now(torch.tensor(row, device="cpu"), "gather", step=0).rows()
-        return [each.tolist() for each in rows.values()]
-
     together = saved_with is not None and digest({"saved": [saved_with, origin, own["counters"]]})
-    steps, spoiled, marks, origins = zip(
-        *of_all(own["counters"][0], transport.worker.faults.is_spoiled, together, origin), strict=True
-    )
+    rows = _of_all(transport, own["counters"][0], transport.worker.faults.is_spoiled, together, origin)
+    steps, spoiled, marks, origins = zip(*rows.values(), strict=True)
     if not local.all(len({*steps}) == 1 and not any(spoiled)):
         return None
     if not local.all(len(marks) == 1 or (len({*marks}) == 1 and marks[0] != 0)):
-        digests = of_all(digest(local.to_send(own | {ORIGIN: 0})))
+        digests = [*_of_all(transport, digest(local.to_send(own | {ORIGIN: 0}))).values()]
         if not local.all(all(each == digests[0] for each in digests)):
             return None
     return local.to_send(own | {ORIGIN: origins[0]})
@@ -56,16 +55,12 @@ def _shared_already(transport: ElasticTransport, own: State, saved_with: object)
 
 def _agreed(transport: ElasticTransport, own: State, make_room: MakeRoom) -> State | Spool:
     local, attempts = transport.local, itertools.count()
-
-    def of_all(number: int) -> dict[int, torch.Tensor]:
-        return transport.sum_now(torch.tensor([number], device="cpu"), "gather", step=0).rows()
-
     while True:
-        steps = of_all(-1 if transport.worker.faults.is_spoiled else own["counters"][0])
-        chain = sorted(local.common(steps, transport.worker.everyone.ranks), key=lambda rank: -int(steps[rank]))
+        steps = _of_all(transport, -1 if transport.worker.faults.is_spoiled else own["counters"][0])
+        chain = sorted(local.common(steps, transport.worker.everyone.ranks), key=lambda rank: -steps[rank][0])
         arrived = _along(chain, transport.membership, next(attempts), local.to_send(own), make_room)
         transport.membership.update_replicas()
-        if local.all(all(of_all(local.all(arrived is not None)).values())):
+        if local.all(all(has for [has] in _of_all(transport, local.all(arrived is not None)).values())):
             assert arrived is not None
             return arrived
         del arrived

@@ -77,7 +77,6 @@ class Sums:
     def __init__(self, team: Membership, padding: Padding = lambda _: []) -> None:
         self.membership, self.padding = team, padding
         self.last: dict[str, Sum] = {}  # by group
-        self.bytes_sent = 0
         self.least_step = 0  # of later sums. So their numbers begin anew, whatever a member has shared before
         self._earlier: dict[str, list[Sum]] = {}  # finished here, but maybe not everywhere
         self._open: deque[OpenSum] = deque()
@@ -85,10 +84,6 @@ class Sums:
             team.on_message = self._received
             for peer, key in self._arrived():
                 self._received(peer, key)
-
-    def of(self, x: Tensor, ranks: Sequence[int], step: int, kind: Kind = "vector", is_copy: bool = False) -> Sum:
-        """Return the sum of x (d,) over those of the ranks that are present. A copy is on the CPU and never changes."""
-        return self.finish(self.start(x.to("cpu", copy=not is_copy), ranks, step, kind))
 
     def start(self, x: Tensor, ranks: Sequence[int], step: int, kind: Kind = "vector") -> OpenSum:
         """Start a sum without waiting. x must be on the CPU, and never change."""
@@ -209,7 +204,7 @@ class Sums:
     def _close_oldest(self) -> None:
         """Tell the others that they may forget it. If no later sum has begun, its first message will do that."""
         with self.membership.changed:
-            self.bytes_sent += self._open.popleft().bytes_sent
+            self._open.popleft()
             if self.membership.team and not self._open:  # the link is free for a backlog
                 self.membership.changed.notify_all()
             for following in self._under_way()[:1]:

@@ -22,6 +22,10 @@ from distsgd.core.environment import env
 from distsgd.runner.errors import RunFailedError
 
 
+def sum_of(sums, x, *terms):
+    return sums.finish(sums.start(x.clone(), *terms))
+
+
 def seat(folder, rank, size, detection_s=60.0):
     return PeerSettings(Rendezvous(folder), rank, size, "127.0.0.1", detection_s, 60.0)
 
@@ -50,7 +54,7 @@ def against_gloo(folder, lengths):
     sums, equal = Sums(team), []
     for length in lengths:
         x = torch.randn(length, generator=torch.Generator().manual_seed(rank))
-        ours = sums.of(x, range(size), 0).total
+        ours = sum_of(sums, x, range(size), 0).total
         dist.all_reduce(x)
         equal.append(torch.equal(ours, x))
     dist.barrier()
@@ -92,7 +96,7 @@ def test_all_who_stay_agree_whenever_a_member_dies(tmp_path, victim, number):
     def three_sums(team):
         sums = Sums(team)
         with contextlib.suppress(Dying):
-            return [sums.of(torch.full((9,), 10.0**team.rank), range(4), step) for step in range(3)]
+            return [sum_of(sums, torch.full((9,), 10.0**team.rank), range(4), step) for step in range(3)]
 
     with teams(tmp_path, 4) as (pool, members):
         die_before_message(members[victim], number)
@@ -113,7 +117,7 @@ def test_a_worker_that_was_left_out_keeps_its_own_sum_to_itself(tmp_path):
         bad.links.send = lambda name, key, parts=(): key == ("beat",) or send(name, key, parts)  # no heartbeats
         bad.may_be_alone = True
         bad.leave_out([bad.name])
-        assert alone.of(torch.full((3,), torch.nan), range(2), 0).present == [1]
+        assert sum_of(alone, torch.full((3,), torch.nan), range(2), 0).present == [1]
         closing = threading.Timer(0.2, bad.close)
         closing.start()
         _, total, present = sums.finish(started)
@@ -150,7 +154,9 @@ def test_gathered_rows_agree_whether_they_come_from_each_member_or_in_an_answer(
     def gathered(team):
         sums = Sums(team)
         with contextlib.suppress(Dying):
-            found = [sums.of(torch.full((2,), 10 * step + team.rank), range(3), step, "gather") for step in range(3)]
+            found = [
+                sum_of(sums, torch.full((2,), 10 * step + team.rank), range(3), step, "gather") for step in range(3)
+            ]
             assert all(each.joined().total.tolist() == torch.cat([*each.rows().values()]).tolist() for each in found)
             return [{rank: row.tolist() for rank, row in each.rows().items()} for each in found]
 
@@ -242,7 +248,7 @@ def test_the_one_who_is_cut_off_loses_and_not_the_others(tmp_path, clock):
         for team in members[1:]:
             cut_link(members[0], team)
             cut_link(team, members[0])
-        alone, *others = (pool.submit(Sums(team).of, torch.ones(3), range(3), 0) for team in members)
+        alone, *others = (pool.submit(sum_of, Sums(team), torch.ones(3), range(3), 0) for team in members)
         let_time_pass(clock, 0.5, *members[1:])
         assert [len(team.refresh().members) for team in members] == [3] * 3
         let_time_pass(clock, 0.4, *members[1:])
