@@ -15,6 +15,7 @@ BOTH = "--machines", "2"
 PACE = {"SAMPLE_S": "0.02"}
 EVALUATES = "evaluates a batch"
 HELD_OUT = 6  # batches
+PLAIN = {"batch": 12, "accumulation": 1, "evaluates_in_order": True}  # a machine that misses the end shuffles otherwise
 
 
 def freeze_for_some_steps(machines, frozen, first):
@@ -27,9 +28,7 @@ def freeze_for_some_steps(machines, frozen, first):
 @pytest.mark.parametrize("adapter", [*FRAMEWORKS, "trl", "pytorch"])
 def test_a_machine_comes_late_and_freezes_and_then_the_first_is_killed(machines, adapter):
     """The samples have unequal numbers of tokens, and one layer is unused."""
-    words = command(
-        adapter, epochs=10, has_unused=True, **({"batch": 12, "accumulation": 1} if adapter == "pytorch" else {})
-    )
+    words = command(adapter, epochs=10, has_unused=True, **(PLAIN if adapter == "pytorch" else {}))
     expected = alone(machines, words)
     first = machines.join(words, *EXACT, **PACE)
     machines.until_batches(first, 6)
@@ -42,6 +41,18 @@ def test_a_machine_comes_late_and_freezes_and_then_the_first_is_killed(machines,
     assert_own_result(machines, expected, first, second)
     assert "was left out" not in second.output
     assert "not exact" not in machines.outputs.lower()
+
+
+def test_a_machine_that_misses_the_end_evaluates_the_final_model(machines):
+    words = command("pytorch", epochs=3, **PLAIN)
+    expected = alone(machines, words)
+    first, second = (machines.join(words, *EXACT, *BOTH, **PACE) for _ in range(2))
+    machines.until_batches(first, 12)
+    second.signal_command(signal.SIGSTOP)
+    machines.until((first.folder / "result.pt").exists)
+    second.signal_command(signal.SIGCONT)
+    assert_own_result(machines, expected, first, second)
+    assert "No real step follows" in second.output
 
 
 @pytest.mark.parametrize("processes", [(2, 1), (1, 2)], ids=str)

@@ -56,7 +56,9 @@ class Run:
 
     def training_loss(self):
         self.model.eval()
-        return sum(self.net(**batch)["loss"].item() for batch in self.loader) / len(self.loader)
+        in_order = torch.utils.data.DataLoader(sentences.DATA, sentences.BATCH)
+        loader = in_order if OPTIONS.get("evaluates_in_order") else self.loader
+        return sum(self.net(**batch)["loss"].item() for batch in loader) / len(loader)
 
 
 def by_hand(epochs):
