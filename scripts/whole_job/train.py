@@ -3,7 +3,6 @@
 python train.py {plain,accelerate,trainer,lightning} EPOCHS
 """
 
-import itertools
 import json
 import os
 import sys
@@ -23,27 +22,11 @@ STEPS = 24  # in an epoch
 HELD_OUT = 12  # batches
 STEP_S = 0.5
 EVALUATION_S = 3.0  # which is 20 % of an epoch
-PASSES = itertools.count()
 EVENTS = os.open(PACE["events"], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 
 
 def note(event: object) -> None:
     os.write(EVENTS, f"{time.time()} {event}\n".encode())
-
-
-def trace(passes: int, entered: set[tuple[str, str]] = set()) -> None:  # noqa: B006
-    """Note the functions of distsgd that run from one pass to the next, if `entered.py` asks for that."""
-
-    def note_call(frame: Any, *_: object) -> None:
-        if frame.f_globals.get("__name__", "").startswith("distsgd"):
-            entered.add((frame.f_globals["__name__"], frame.f_code.co_qualname))
-
-    first = int(os.environ.get("TRACED_PASS", -2))
-    if passes == first:
-        sys.setprofile(note_call)
-    elif passes == first + 1:
-        sys.setprofile(None)
-        Path("entered.json").write_text(json.dumps([*entered]))
 
 
 def wait_for_start() -> None:
@@ -74,7 +57,6 @@ class Net(nn.Module):
 
     def forward(self, features: Tensor, labels: Tensor) -> dict[str, Tensor]:
         note("pass")
-        trace(next(PASSES))
         batch_s = STEP_S if self.training else EVALUATION_S / HELD_OUT
         time.sleep(batch_s * len(features) / BATCH * PACE.get("slower", 1))
         return {"loss": nn.functional.cross_entropy(self.layers(features), labels)}
