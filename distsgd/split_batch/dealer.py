@@ -182,6 +182,12 @@ class Dealer:
         return step._replace(grain=0) if self.agreed.cutting.loss == Loss.UNKNOWN else step
 
     @property
+    def takes_parts(self) -> bool:
+        """Whether the script has run on parts of a batch. A prover knows that before its late orders say so."""
+        losses = {self.agreed.cutting.loss, self.answer[1].loss}
+        return bool(self.step.grain and losses - {Loss.UNKNOWN, Loss.JOINT})
+
+    @property
     def _grain(self) -> int:
         options = self.options
         if self.settings.cut is False or self.agreed.cutting.loss == Loss.JOINT or options.together:
@@ -350,7 +356,7 @@ class Dealer:
     def _compare_marks(self, marks: list[float]) -> None:
         if len({*marks}) < len(marks):
             self.agreed.inexact |= int(Inexact.SAME_SAMPLES)
-            self.announcer.name_same_samples()
+            self.announcer.say_once(messages.SAME_SAMPLES)
 
     def _wants_to_cut(self, machines: list[Machine]) -> bool:
         step = self.step

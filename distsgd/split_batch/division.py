@@ -8,7 +8,6 @@ from distsgd.split_batch.attempt import Attempt
 from distsgd.split_batch.dealer import Dealer
 from distsgd.split_batch.debts import Debts
 from distsgd.split_batch.exactness import Inexact
-from distsgd.split_batch.options import Loss
 from distsgd.split_batch.quotas import Batch, Deal, Part
 from distsgd.split_batch.work import Work
 
@@ -101,8 +100,9 @@ class Division:
         parts = deal.parts([*batches, *owed], step)
         own = parts.get(self._worker.rank, [[]] * options.own.processes)
         work = Work.of(own, self._process, batches, len(owed), options)
-        may_cut = dealer.agreed.cutting.loss != Loss.UNKNOWN and dealer.step.grain
-        if dealer.agreed.is_led and may_cut and not any(own):  # a script runs its forward pass even without samples
+        if (
+            dealer.agreed.is_led and dealer.takes_parts and not any(own)
+        ):  # a script runs its forward pass even without samples
             work = work._replace(batches=[each[: max(2, dealer.step.grain)] for each in work.batches])
         return parts, work
 

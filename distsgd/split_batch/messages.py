@@ -43,17 +43,8 @@ class Announcer:
         self._quota = 1.0
         self._said: set[str] = set()
 
-    def name_broken_quotas(self, units: int) -> None:
-        self._say_once(NO_QUOTAS if units == 1 else COARSE_QUOTAS)
-
-    def name_same_samples(self) -> None:
-        self._say_once(SAME_SAMPLES)
-
-    def name_own_rate(self) -> None:
-        self._say_once(OWN_RATE)
-
     def keep_whole(self, why: str) -> None:
-        self._say_once(f"keeps each batch whole, because {why}. --set cut=true cuts it anyway")
+        self.say_once(f"keeps each batch whole, because {why}. --set cut=true cuts it anyway")
 
     def announce(self, deal: Deal, cutting: Cutting, has_batch_norm: bool, joins_batches: bool) -> None:
         quota = deal.quotas().get(self.rank, 0.0)
@@ -63,18 +54,18 @@ class Announcer:
             effect = PLACEHOLDERS * (quota == 0 and deal.step.is_one_pass)
             self.say(f"computes {quota:.0%} of {IN_TURN if takes_turns else 'each step'}{effect}")
         if joins_batches:
-            self._say_once(JOINS)
+            self.say_once(JOINS)
         if deal.step.is_one_pass and deal.spare_samples < 0:
-            self._say_once(NEEDS_MEMORY)
+            self.say_once(NEEDS_MEMORY)
         if deal.step.grain:
             kind = "a mean with class weights" if cutting.has_class_weights else LOSSES[Loss(cutting.loss)]
             effect = "BatchNorm then sees only a part of each, which is NOT EXACT. " * has_batch_norm
-            self._say_once(
+            self.say_once(
                 f"cuts the batches of {deal.step.batch_size} samples, whose loss is {kind}. {effect}"
                 "--set cut=false keeps them whole"
             )
 
-    def _say_once(self, text: str) -> None:
+    def say_once(self, text: str) -> None:
         if text not in self._said:
             self._said.add(text)
             self.say(text)

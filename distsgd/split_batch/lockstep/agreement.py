@@ -85,7 +85,7 @@ class Lockstep:
         machines = self._with_speeds(reports)
         dealer.name_whole_batches(machines)
         if dealer.settings.quotas and not all(Deal.best(machines, dealer.step).quotas().values()):
-            dealer.announcer.name_broken_quotas(dealer.step.dealt_units)
+            dealer.announcer.say_once(messages.NO_QUOTAS if dealer.step.dealt_units == 1 else messages.COARSE_QUOTAS)
         reasons = {} if is_repeat or dealer.settings.quotas else self._useless(machines, reports)
         if why := reasons.get(self.stepper.worker.rank):
             return why
@@ -139,7 +139,7 @@ class Lockstep:
         dealer.checker.drift.note({rank: row[count:] for rank, row in rows.items()})
         reports = {rank: Report.of(row[:count]) for rank, row in rows.items()}
         if not (stepper.method.shares_weights or math.isclose(own.lr, reports[min(reports)].lr, rel_tol=1e-5)):
-            dealer.announcer.name_own_rate()
+            dealer.announcer.say_once(messages.OWN_RATE)
         return reports
 
     def _note_members(self, reports: dict[int, Report]) -> bool:
