@@ -100,9 +100,7 @@ class Division:
         parts = deal.parts([*batches, *owed], step)
         own = parts.get(self._worker.rank, [[]] * options.own.processes)
         work = Work.of(own, self._process, batches, len(owed), options)
-        if (
-            dealer.agreed.is_led and dealer.takes_parts and not any(own)
-        ):  # a script runs its forward pass even without samples
+        if dealer.agreed.is_led and dealer.takes_parts and not any(own):  # the script still runs its forward pass
             work = work._replace(batches=[each[: max(2, dealer.step.grain)] for each in work.batches])
         return parts, work
 

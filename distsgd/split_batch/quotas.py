@@ -14,6 +14,7 @@ CLEAR = 0.95  # a deal must shorten a step to this part, to replace the last one
 MOST_EVEN_PARTS = 8  # of a batch, if each is a pass of its own
 LEAST_HELP = 0.1  # of what a machine of average speed would save
 OWNERS_LEAD = 1.5  # another machine must be so much faster than the owner, to get the steps that cannot be split
+SPARED_FROM = 6  # samples in a batch. The proof of a smaller one tries a part of one sample
 MOST_STRIKES = 12
 LONG_RUN = 100  # steps
 
@@ -133,7 +134,8 @@ class Deal(NamedTuple):
     def parts(self, batches: Sequence[Batch], number: int) -> dict[int, list[list[Part]]]:
         """Divide the step with this number. Return the parts of each process, by the rank of its machine."""
         units = [Part(place, samples) for place, batch in enumerate(batches) for samples in self._cut(batch)]
-        counts = iter(self._counts(len(units), number))
+        dealt = self._counts(len(units), number)
+        counts = iter(_without_singles(units, dealt) if self.step.batch_size >= SPARED_FROM else dealt)
         rest = iter(units)
         return {
             each.rank: [_joined(itertools.islice(rest, next(counts)), self._room(each)) for _ in range(each.processes)]
@@ -182,6 +184,16 @@ class Deal(NamedTuple):
             return [batch]
         borders = [*range(0, max(1, len(batch) - grain + 1), grain), len(batch)]
         return [batch[start:end] for start, end in itertools.pairwise(borders)]
+
+
+def _without_singles(units: Sequence[Part], counts: Sequence[int]) -> list[int]:
+    """Give a part of one sample to its neighbour in the batch. A script's `squeeze()` would drop its dimension."""
+    owners = [party for party, count in enumerate(counts) for _ in range(count)]
+    for place, unit in enumerate(units):
+        beside = [each for each in (place - 1, place + 1) if 0 <= each < len(units) and units[each].batch == unit.batch]
+        if len(unit.samples) == 1 and beside and all(owners[each] != owners[place] for each in beside):
+            owners[place] = owners[beside[0]]
+    return [*map(owners.count, range(len(counts)))]
 
 
 def _joined(units: Iterator[Part], most: int) -> list[Part]:
