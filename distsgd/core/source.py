@@ -18,6 +18,12 @@ def blocks_around(file: str, line: int) -> list[ast.AST]:
     return blocks
 
 
+def function_at(file: str, line: int) -> ast.FunctionDef | None:
+    """Return the function that begins at this line, with any decorators."""
+    found = (each for each in ast.walk(_tree(file)) if isinstance(each, ast.FunctionDef))
+    return next((each for each in found if [*each.decorator_list, each][0].lineno == line), None)
+
+
 @cache
 def _tree(file: str) -> ast.AST:
     with suppress(SyntaxError, ValueError):

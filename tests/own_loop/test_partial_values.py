@@ -40,6 +40,26 @@ CASES = {  # a loop, its partial values, and those that follow from its loss
         "mean hits",
         "total",
     ),
+    "counts by a branch, in a tuple and in a function": (
+        """
+        def score(x, sums):
+            parts = []
+            parts.append(x)
+            if len(x) > 9:
+                return None
+            sums["seen"].append(len(x))
+            return model(parts)
+        for x, y in loader:
+            loss = score(x, history)
+            loss.backward()
+            optimizer.step()
+            if x[0] == y[0]:
+                hits += 1
+            total, steps = total + len(y), steps + 1
+        """,
+        "len(x) hits (total,|steps)",
+        "",
+    ),
     "a sum before the step": (
         """
         for x, y in loader:

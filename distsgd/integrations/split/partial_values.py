@@ -1,23 +1,26 @@
 """Reads from a script's source which of its sums, logs and decisions would cover only a part of each batch.
 
-It follows the batch through the statements of the training loop, and of the functions between that and `backward`.
+It follows the batch through the statements of the training loop, and into the script's functions that this calls.
 """
 
 import ast
+import inspect
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from enum import IntEnum
-from types import FrameType
+from types import FrameType, FunctionType
 from typing import Any
 
-from distsgd.core.source import blocks_around
+from distsgd.core.source import blocks_around, function_at
 from distsgd.core.variables import script_frames, variables
 from distsgd.split_batch.cutting.losses import tensors_in
 
 FAILS = re.compile(r"raise\b|(sys\.)?exit\([^0)]")
 SETTINGS = re.compile(r"args|opts?|config|cfg|[A-Z_]{2,}")
 COUNTS = {"range", "trange", "count"}
+COLLECTS = {"append", "extend", "update"}
+MOST_CALLS = 3  # inside each other
 
 
 class Cover(IntEnum):
@@ -42,11 +45,13 @@ def partial_values(samples: int) -> tuple[list[str], list[str]]:
 class _Flow:
     """What is known of a function's variables, at one statement after the other."""
 
-    def __init__(self, samples: int) -> None:
+    def __init__(self, samples: int, depth: int = 0) -> None:
         self.samples = samples  # of the running pass
+        self._depth = depth  # of a function that the loop calls. Its early return skips no batch
         self._values: dict[str, Any] = {}  # of the function's variables, now
         self.named: dict[str, Cover] = {}
         self._covers: dict[str, Cover] = {}
+        self._is_new: dict[str, bool] = {}  # whether a variable was last given a literal list or dictionary
         self._loss: str | None = None  # the variable whose backward pass has run
         self._returned: Cover | None = None  # by the function that the running line calls
         self._line = 0
@@ -87,12 +92,8 @@ class _Flow:
         return Cover.ALL if is_counted else Cover.OWN
 
     def _take(self, statement: ast.stmt, is_conditional: bool) -> None:
-        if isinstance(statement, ast.For):
-            self._covers |= dict.fromkeys(_names_in(statement.target), self._cover(statement.iter))
-            return
-        if isinstance(statement, ast.If):
-            if any(isinstance(each, ast.Continue | ast.Break | ast.Return) for each in ast.walk(statement)):
-                self._name(f"if {ast.unparse(statement.test)}", self._cover(statement.test))
+        if isinstance(statement, ast.For | ast.If):
+            self._take_head(statement)
             return
         is_running = self._returned is not None and statement.lineno <= self._line <= (statement.end_lineno or 0)
         if is_running and isinstance(statement, ast.Expr):  # its function was read before
@@ -106,15 +107,31 @@ class _Flow:
         cover = self._cover(statement.value)
         if is_running and self._returned is not None:
             cover = self._returned
+        read = {*map(ast.unparse, ast.walk(statement.value))}
         for target in statement.targets if isinstance(statement, ast.Assign) else [statement.target]:
-            name = ast.unparse(target.value if isinstance(target, ast.Subscript) else target)
-            adds = isinstance(statement, ast.AugAssign) or name in map(ast.unparse, ast.walk(statement.value))
+            name = _owner_of(target)
+            if isinstance(target, ast.Name):
+                self._is_new[name] = isinstance(statement.value, ast.List | ast.Dict) and not is_conditional
+            adds = isinstance(statement, ast.AugAssign) or not read.isdisjoint(
+                {name, *_names_in(target)} - {*self._covers}
+            )
             if name not in self._covers and (adds or isinstance(target, ast.Subscript)):
                 self._name(name, max(cover, self._cover(target)))
             elif isinstance(statement, ast.AugAssign) or isinstance(target, ast.Subscript):
                 self._covers[name] = max(cover, self._covers[name])
             elif cover or not is_conditional or any(map(self._is_of_batch, _names_in(target))):  # or it resets a sum
                 self._covers |= {each: Cover.OWN if self._is_of_batch(each) else cover for each in _names_in(target)}
+
+    def _take_head(self, block: ast.For | ast.If) -> None:
+        """The batch may decide how often the block runs."""
+        cover = self._cover(block.iter if isinstance(block, ast.For) else block.test)
+        inside = [*ast.walk(block)]
+        for name in {_owner_of(each.target) for each in inside if isinstance(each, ast.AugAssign)} - {*self._covers}:
+            self._name(name, cover)
+        if isinstance(block, ast.For):
+            self._covers |= dict.fromkeys(_names_in(block.target), cover)
+        elif not self._depth and any(isinstance(each, ast.Continue | ast.Break | ast.Return) for each in inside):
+            self._name(f"if {ast.unparse(block.test)}", cover)
 
     def _is_of_batch(self, name: str) -> bool:
         """The batch may come from a function whose source we do not read."""
@@ -133,9 +150,34 @@ class _Flow:
             self._covers[self._loss] = Cover.LOSS
         elif owner is None and callable(getattr(type(self._values.get(called)), "update", None)):  # as in torchmetrics
             self._name(called, max(map(self._cover, arguments), default=Cover.ALL))
+        elif called in COLLECTS and owner and self._is_new.get(name := ast.unparse(owner)):
+            self._covers[name] = max(map(self._cover, [owner, *arguments]))
         elif is_statement and not (owner and self._cover(owner)):
             for name, cover in (pair for each in arguments for pair in self._mentioned(each)):
                 self._name(name, cover)
+        else:
+            self._enter(call)
+
+    def _enter(self, call: ast.Call) -> None:
+        """Follow the batch into a function of the script. That may keep sums in its other arguments, or in globals."""
+        first, *members = ast.unparse(call.func).split(".")
+        owner, function = None, self._values.get(first)
+        for name in members:
+            owner, function = function, inspect.getattr_static(function, name, None)
+        if type(function) is not FunctionType or self._depth >= MOST_CALLS:
+            return
+        code = inspect.unwrap(function).__code__
+        if "-packages" in code.co_filename or not (node := function_at(code.co_filename, code.co_firstlineno)):
+            return
+        names = [each.arg for each in (*node.args.posonlyargs, *node.args.args)]
+        is_method = bool(members and names) and not inspect.ismodule(owner)
+        given = dict(zip(names[is_method:], call.args, strict=False)) | {x.arg or "": x.value for x in call.keywords}
+        inner = _Flow(self.samples, self._depth + 1)
+        inner.named = self.named
+        inner._values = function.__globals__ | dict.fromkeys(names[:is_method], owner)
+        inner._covers = {name: cover for name, each in given.items() if (cover := self._cover(each))}
+        for statement, is_conditional in _in_order(node.body, inner._values) if inner._covers else ():
+            inner._take(statement, is_conditional)
 
     def _note_loss(self, loss: ast.expr | None) -> None:
         """The step can only change the very tensor that `backward` has got, or that a GradScaler has scaled."""
@@ -206,6 +248,10 @@ def _names_in(target: ast.expr) -> list[str]:
     if isinstance(target, ast.Tuple | ast.List):
         return [name for each in target.elts for name in _names_in(each)]
     return [ast.unparse(target.value if isinstance(target, ast.Starred) else target)]
+
+
+def _owner_of(target: ast.expr) -> str:
+    return ast.unparse(target.value if isinstance(target, ast.Subscript) else target)
 
 
 def _called(call: ast.Call) -> str:
