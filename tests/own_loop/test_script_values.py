@@ -27,7 +27,7 @@ def train(earlier):
         {replayed}
         values.reset()
         while_replaying = {shown}
-        values.restore()
+        values.restore(owns_files=True)
         return while_replaying, ({shown})
     values.note()
     {trained}
@@ -73,8 +73,8 @@ def test_a_variable_that_the_training_has_made_is_restored():
     assert continued("pass", "record = 0.5", "record = 0.7", "record")[1] == 0.5
 
 
-def test_a_list_is_restored_in_place():
-    assert continued("same = curve = []", "curve += [1, 0.5]", "curve += [9]", "[*same]") == ([9], [1, 0.5])
+def test_a_list_is_restored_in_place_and_has_its_true_items_in_a_replay():
+    assert continued("same = curve = []", "curve += [1, 0.5]", "curve += [9]", "[*same]") == ([1], [1, 0.5])
 
 
 @pytest.mark.parametrize(
