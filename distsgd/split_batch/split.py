@@ -487,7 +487,7 @@ class Split:
             self._closer.close(attempt, is_empty, self._savings.saved_s)
         if self._is_cut_unproven:
             self.dealer.loss_change |= Change.WAS_CUT
-        if names := [*self.options.partial, *(() if self._show_whole_loss(attempt) else self.options.of_loss)]:
+        if names := [*self.options.partial, *(() if self.show_whole_loss() else self.options.of_loss)]:
             self.keep_alone(messages.reads_parts(names))
         if attempt.own_samples != attempt.samples and not self.dealer.why_alone:
             self._name_partial([*names, *self.options.logged])
@@ -514,8 +514,10 @@ class Split:
         if self._shares_gradients or (attempt.own_samples and attempt.losses):
             self._past.note(partial(float, self.loss))
 
-    def _show_whole_loss(self, attempt: Attempt) -> bool:
-        """If the step has only one loss, give it the whole batch's value. Scripts decide by it."""
+    def show_whole_loss(self) -> bool:
+        """If the complete step has only one loss, give it the whole batch's value. Scripts decide by it."""
+        attempt = self._attempt
+        assert attempt is not None
         is_known = len(attempt.losses) == 1 and self._shares_gradients and not self.options.is_free
         if is_known and not self.is_alone:
             attempt.losses[0][0].fill_(self.loss * attempt.new_samples / attempt.samples)  # others may be made up

@@ -55,10 +55,22 @@ HELPED = {
     "a new loader in each epoch": {
         "in_epoch": "loader = DataLoader(data, batch_sampler=torch.randperm(96).view(8, 12).tolist())"
     },
+    "a weight that begins at 0": {"loss": "cross_entropy(model(x), y) + (epoch > 2) * 0.5 * model(x).std()"},
+    "a last batch of two": {
+        "before": "loader = DataLoader(torch.utils.data.Subset(data, range(86)), 12, shuffle=True)",
+        "loss": "nn.functional.binary_cross_entropy_with_logits(model(x)[:, :1].squeeze(), y.float())",
+    },
     "a term after a warm-up": {"loss": "cross_entropy(model(x), y) + (model(x).std() if epoch > 2 else 0)"},
 }
 ALONE = {  # with the words that say why
     "a count": ({"step": "optimizer.step(); log.append(len(x))"}, "would lack the other machines' samples (len(x))"),
+    "a count in a function": (
+        {
+            "before": "hits = {0: 0}\ndef score(z, y):\n hits[0] += y.sum()\n return cross_entropy(z, y)",
+            "loss": "score(model(x), y)",
+        },
+        "samples (hits)",
+    ),
     "a skip": ({"step": "optimizer.step()\n        if y.sum() > 8: continue"}, "samples (if y.sum() > 8)"),
     "a model that mixes samples": ({"in_model": "x = x - x.mean(0)"}, "a step cannot be split"),
     "a buffer": (
@@ -66,8 +78,29 @@ ALONE = {  # with the words that say why
         "changes the model's buffer seen",
     ),
 }
+ONCE = "os.mkdir('out')"  # the script cannot start again
+CRITIC = f"{ONCE}; critic = nn.Linear(2, 1); other = torch.optim.SGD(critic.parameters(), 0.01); log = critic.weight"
 UNSHAREABLE = {
-    "a closure": ({"step": "optimizer.step(lambda: loss)"}, "from its beginning"),
+    "a closure": ({"before": ONCE, "step": "optimizer.step(lambda: loss)"}, "from here on"),
+    "optimizers in turn": (
+        {"before": CRITIC, "step": "optimizer.step(); critic(model(x)).sum().backward(); other.step()"},
+        "from here on",
+    ),
+    "optimizers in turn, in a function": (
+        {
+            "before": f"{CRITIC}\ndef judge(x): other.zero_grad(); critic(x[:, :2]).sum().backward(); other.step()",
+            "step": "optimizer.step(); judge(x)",
+        },
+        "from here on",
+    ),
+    "another optimizer": (
+        {
+            "before": f"{ONCE}; optimizers = optimizer, torch.optim.Adam(model.parameters())",
+            "in_epoch": "optimizer = optimizers[epoch < 4]",
+            "step": "optimizer.step(); log.append(loss.item())",
+        },
+        "from here on",
+    ),
     "a shorter loader": ({"in_epoch": "loader = DataLoader(data, 12 + 12 * (epoch > 2))"}, "from here on"),
     "unfreezing": (
         {"before": "model[0].requires_grad_(False)", "in_epoch": "model[0].requires_grad_(epoch > 2)"},
@@ -146,6 +179,24 @@ def test_continuing_restores_the_scripts_values(machines):
         if score < record: record, kept = score, copy.deepcopy(model.state_dict())
         if epoch == 4: model.load_state_dict(kept)""").replace("\n", "\n    ")
     words = written(machines, before="record = 99", after_epoch=after_epoch)
+    expected = alone(machines, words)
+    assert_result(machines, start(machines, words, on=stopped(machines, words)), expected)
+
+
+def test_a_replay_does_not_stop_early_by_its_history(machines):
+    after_epoch = "log.append(-model[2].weight.norm().item())"
+    after_epoch += "\n    if epoch - log.index(min(log)) >= 2: break"
+    words = written(machines, after_epoch=after_epoch)
+    expected = alone(machines, words)
+    assert len(expected[1]) == 5
+    assert_result(machines, start(machines, words, on=stopped(machines, words)), expected)
+
+
+def test_a_continued_script_finds_its_best_model_in_its_dated_folder(machines):
+    before = "os.mkdir(folder := f'run-{time.time_ns()}')"
+    after_epoch = "if epoch == 1: torch.save(model.state_dict(), f'{folder}/best.pt')"
+    after_epoch += "\n    if epoch == 4: model.load_state_dict(torch.load(f'{folder}/best.pt'))"
+    words = written(machines, before=before, after_epoch=after_epoch)
     expected = alone(machines, words)
     assert_result(machines, start(machines, words, on=stopped(machines, words)), expected)
 

@@ -7,6 +7,7 @@ import ast
 import dis
 import inspect
 import linecache
+import re
 import sys
 import traceback
 from collections.abc import Iterator
@@ -22,6 +23,7 @@ COUNTING = {"range", "trange", "zip", "islice"}
 NOT_FOLLOWED = LIBRARIES | sys.stdlib_module_names | {"numpy", "wandb", "lightning", "lightning_fabric"}
 SETS_RATE = "param_groups[...] ="  # among the names of code that assigns to them
 NEW_LEAF = "requires_grad", "requires_grad_"
+IN_TURNS = re.compile(r"\bbackward\b.*\bstep\b.*\bbackward\b")
 DEPTH = 6  # of attributes and calls, as from self.run_batch to self.scaler.step
 MOST_OBJECTS = 500
 _KNOWN: dict[tuple[str, int, ast.AST], "Loop"] = {}
@@ -35,6 +37,7 @@ class Loop(NamedTuple):
     sums: tuple[str, ...]  # what it raises by other amounts
     takes_epoch: bool  # it is like `for batch in loader`, and is asking for a batch
     passes: int | None  # if it goes over a range
+    takes_turns: bool  # a step stands between two of its backward passes
 
     @property
     def trains(self) -> bool:
@@ -75,6 +78,7 @@ def _read(node: ast.AST, frame: FrameType) -> Loop:
     raised = [each for each in ast.walk(node) if isinstance(each, ast.AugAssign)]
     source = node.iter if isinstance(node, ast.For) else None
     is_asking = source is not None and frame.f_lineno <= (source.end_lineno or 0)
+    attributes = sorted((each.lineno, each.attr) for each in ast.walk(node) if isinstance(each, ast.Attribute))
     return Loop(
         names=frozenset(_reached(_names_in(*getattr(node, "body", [node])), scope, frame)),
         counters=tuple(
@@ -83,6 +87,7 @@ def _read(node: ast.AST, frame: FrameType) -> Loop:
         sums=tuple(ast.unparse(each.target) for each in raised if ast.unparse(each.value) != "1"),
         takes_epoch=source is not None and is_asking and COUNTING.isdisjoint(_names_in(source)),
         passes=_passes_of(source, scope) if source else None,
+        takes_turns=bool(IN_TURNS.search(" ".join(name for _, name in attributes))),
     )
 
 

@@ -105,6 +105,23 @@ class FromLoader:
             if not passes.split.insists:
                 self.loop.participant.say(AHEAD)
 
+    def rest_of_epoch(self) -> Callable[[], None] | None:
+        """Return what lets the running epoch go on once its training is abandoned, if that is possible."""
+        epoch = self._epoch()
+        data = self.stepping.passes.data if self.stepping.passes else None
+        if not (epoch and isinstance(data, IndexedData) and (length := self.loop.feed.length)) or self.reads_ahead:
+            return None
+        places = range(self.loop.position.batches % length or length, length)
+        if (batches := data.batches(places, 1)) is None:
+            return None
+
+        def go_on() -> None:
+            epoch.batches.close()
+            data.expect(batches, list, is_plain=True)
+            epoch.rest = (data.read() for _ in batches)
+
+        return go_on
+
     def before_forward(self) -> None:
         self._has_forward = True
 
@@ -142,13 +159,14 @@ class Epoch(Iterator[Any]):
         self.reading = reading
         self.batches = batches
         self.count = 0
+        self.rest: Iterator[Any] | None = None  # if the script goes on without distsgd
 
     @property
     def is_outdated(self) -> bool:
-        return not ending.is_running(self.reading.loop)
+        return self.rest is None and not ending.is_running(self.reading.loop)
 
     def __next__(self) -> Any:
-        return self.reading.next_of(self)
+        return self.reading.next_of(self) if self.rest is None else next(self.rest)
 
 
 def _is_like(loader: DataLoader[Any], other: DataLoader[Any]) -> bool:

@@ -11,6 +11,7 @@ WRAP = """add these lines, as docs/own-loop.md explains:
 NAME_LOADER = "name the training loader's variable with --set loader=NAME"
 NAME_MODEL = "name its variable with --set model=NAME"
 NO_LOADER = "if each machine draws other batches although each has rank 0, pass --set loader=none"
+TOGETHER = "step all optimizers right after each other, as for one model. distsgd cannot train a GAN"
 
 
 def refusal(problem: str, *remedies: str) -> UnshareableError:

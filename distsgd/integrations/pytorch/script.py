@@ -55,8 +55,11 @@ class Script:
     def _leave_to_parent(self) -> None:
         if self.training:
             self.training.let_go()
-            self._is_plain = self.training = None
-            self.leave_alone()
+            self._forget_training()
+
+    def _forget_training(self) -> None:
+        self._is_plain = self.training = None
+        self.leave_alone()
 
     def make_optimizer(self, make: Callable[..., None], optimizer: Any, *arguments: Any, **options: Any) -> None:
         """Between two steps, a new optimizer ends the running training."""
@@ -90,6 +93,8 @@ class Script:
                 self._has_warned = True
                 text = "distsgd: the training has ended, so each machine takes the steps of this %s ALONE"
                 logging.getLogger("distsgd").warning(text, type(optimizer).__name__)
+            return
+        if self.training and self.training.go_on_alone(other_optimizer(optimizer).problem, optimizer):
             return
         with noting_refusals():
             if self.training:
@@ -169,8 +174,6 @@ class Script:
         except UnshareableError as error:
             if not (self.training and self.training.go_on_alone(error.problem)):
                 raise
-        self._is_plain = self.training = None
-        self.leave_alone()
         return None
 
     def _is_for_training(self, loader: Any, loop: Loop) -> bool:
@@ -227,7 +230,8 @@ class Script:
         from distsgd.integrations.pytorch.assembling import Found
         from distsgd.integrations.pytorch.training import Training
 
-        self.training = Training(Found(optimizers, models, loader, loop, is_vouched), self.stop_watching_forward)
+        found = Found(optimizers, models, loader, loop, is_vouched)
+        self.training = Training(found, self.stop_watching_forward, self._forget_training)
 
 
 def _setting(key: str) -> str | None:

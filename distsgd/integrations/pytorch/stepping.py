@@ -11,13 +11,12 @@ from torch.optim import Optimizer
 
 from distsgd.core.torch_shortcuts import version
 from distsgd.integrations.pytorch.finding import parameters_of
-from distsgd.integrations.pytorch.refusals import NAME_LOADER, NO_LOADER, refusal
+from distsgd.integrations.pytorch.refusals import NAME_LOADER, NO_LOADER, TOGETHER, refusal
 from distsgd.integrations.script_loop.loop import ScriptLoop
 from distsgd.integrations.split.passes import Passes
 from distsgd.participant.plan import Scaling
 
 NO_BATCH = "takes a step without a new batch from the loader that distsgd divides, or without loss.backward()"
-TOGETHER = "step all optimizers right after each other, as for one model. distsgd cannot train a GAN"
 
 
 class Accumulation:
@@ -53,6 +52,7 @@ class Stepping:
         self._trainable = self._count_trainable()
         self._is_held_back = False  # the gradient of the last pass
         self._uncalled: dict[Optimizer, object] = {}  # that have stepped already, with what they have used
+        self._has_stepped_early = False  # one of those had a gradient
 
     def _count_trainable(self) -> int:
         groups = (group for optimizer in self.optimizers for group in optimizer.param_groups)
@@ -101,9 +101,23 @@ class Stepping:
         if not (self.ends_epoch or self.loop.is_idle):
             self.accumulation.note(self.backward_passes)
         self.backward_passes = 0
+        others = parameters_of(*self.optimizers) - parameters_of(optimizer)
+        self._has_stepped_early = any(each.grad is not None for each in others)
         self.loop.step(partial(self._take, scaler))
         self._uncalled = {each: _inputs_of(each) for each in self.optimizers if each is not optimizer}
         return not self._uncalled
+
+    def may_end_alone(self, optimizer: Optimizer | None) -> bool:
+        """Return whether the script has all that it would have alone: the whole batch, or this one's whole gradient."""
+        if self.passes is None or (self._uncalled and self._has_stepped_early):
+            return False
+        split = self.passes.split
+        if split.is_alone:
+            return True
+        if not (optimizer and self.backward_passes and parameters_of(optimizer) <= parameters_of(*self.optimizers)):
+            return False
+        self.settle()
+        return split.is_complete() and split.show_whole_loss()
 
     def _take(self, scaler: Any) -> None:
         self.loop.participant.step(scaling=None if scaler is None else self._unscaled(scaler))

@@ -14,12 +14,14 @@ from torch.utils.data import DataLoader
 
 from distsgd.core import torch_names
 from distsgd.core.joined import Outcome, joined, noting_refusals
+from distsgd.errors import UnshareableError
 from distsgd.integrations.patching import Around, surrounded
 from distsgd.integrations.pytorch import finding
 from distsgd.integrations.pytorch.assembling import Found, assemble
 from distsgd.integrations.pytorch.calls import for_script
 from distsgd.integrations.pytorch.loops import Loop, running_loops, takes_one_batch
-from distsgd.integrations.pytorch.refusals import other_optimizer, refusal
+from distsgd.integrations.pytorch.reading import FromLoader
+from distsgd.integrations.pytorch.refusals import TOGETHER, other_optimizer, refusal
 from distsgd.integrations.pytorch.shortcuts import Shortcuts
 from distsgd.integrations.script_loop import ending
 from distsgd.integrations.script_loop.loop import Place
@@ -29,26 +31,30 @@ from distsgd.participant.plan import Phase
 
 
 class Training:
-    """The replacements of torch's functions while a script trains. `on_backward` is called in each backward pass."""
+    """The replacements of torch's functions while a script trains.
 
-    def __init__(self, found: Found, on_backward: Callable[[], None]) -> None:
+    `on_backward` is called in each backward pass, and `on_alone` if the script goes on without distsgd.
+    """
+
+    def __init__(self, found: Found, on_backward: Callable[[], None], on_alone: Callable[[], None]) -> None:
         torch_names.check("a plain script")
         self.parts = parts = assemble(found)
         self.loop = parts.stepping.loop
         self.participant = self.loop.participant
         self._found = found
         self._on_backward = on_backward
+        self._on_alone = on_alone
         self._trained = finding.parameters_of(*found.optimizers)
         self._shortcuts = Shortcuts(self._trained, found.loop)
         self._learns_in_train_mode = self._is_in_train_mode  # at its last backward pass
         self._scaled: tuple[Any, Any] = None, None  # the last loss that a GradScaler has returned, and its original
         self._patches = ExitStack()
         arounds: list[tuple[Any, str, Around]] = [
-            (Tensor, "backward", self._backward),
-            *((each, "step", partial(self._step, each)) for each in found.optimizers),
+            (Tensor, "backward", partial(self._or_alone, self._backward)),
+            *((each, "step", partial(self._or_alone, partial(self._step, each))) for each in found.optimizers),
             *((kind, "step", parts.schedules.step) for kind in {*map(type, parts.schedules.schedulers)}),
             (torch.GradScaler, "scale", self._scale),
-            (torch.GradScaler, "step", self._scaled_step),
+            (torch.GradScaler, "step", partial(self._or_alone, self._scaled_step)),
             (torch.GradScaler, "unscale_", self._use_scaler),
             (torch.GradScaler, "update", self._use_scaler),
             (nn.utils, "clip_grad_norm_", self._clip),
@@ -76,22 +82,47 @@ class Training:
         self.loop.files.stop_guarding()
         self._patches.close()
 
-    def go_on_alone(self, why: str) -> bool:
-        """Leave the rest to the script, if that is between two epochs. Return whether it has."""
+    def go_on_alone(self, why: str, optimizer: Optimizer | None = None) -> bool:
+        """Leave the rest to the script, unless it lacks something. Another `optimizer` may be about to step."""
         launcher = joined()
-        is_between = self.participant.phase is Phase.BETWEEN_STEPS and self.loop.place is not Place.IN_BATCH
-        if not (launcher and launcher.may_train_alone and is_between and self.participant.processes.count == 1):
+        if not (launcher and launcher.wants_own_result and self.participant.processes.count == 1):
             return False
+        reading = self.parts.reading
+        is_in_batch = self.loop.place is Place.IN_BATCH
+        rest = reading.rest_of_epoch() if is_in_batch and isinstance(reading, FromLoader) else None
+        is_between = not is_in_batch and self.participant.phase in (Phase.WAITING, Phase.BETWEEN_STEPS)
+        if not (is_between or (rest and self.parts.stepping.may_end_alone(optimizer))):
+            return False
+        if not launcher.may_train_alone:  # an added machine has now delivered its part of the step
+            return False
+        gradients = {each: each.grad.clone() for each in self._trained if each.grad is not None}
         self.participant.hide_average()
         ending.abandon(self.loop)
         self.let_go()
+        if rest:
+            rest()
+        for each, gradient in gradients.items():
+            each.grad = gradient
+        self._on_alone()
         launcher.report(Outcome.ALONE, why=why)
         return True
 
+    def _or_alone(self, around: Around, original: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
+        """These calls are refused before they have any effect."""
+        try:
+            return around(original, *arguments, **options)
+        except UnshareableError as error:
+            if not self.go_on_alone(error.problem):
+                raise
+        return original(*arguments, **options)
+
     def batches(self, loader: DataLoader[Any], loop: Loop | None, begun: Begun | None) -> Iterator[Any] | None:
         """Return None if each machine should read all of this loader."""
+        passes = self.parts.stepping.passes
+        if self._found.loop.takes_turns and self._found.optimizers[1:] and passes and passes.split.insists:
+            raise refusal("has optimizers that take turns", TOGETHER)  # the first would step for all
         shared = self.parts.reading.batches(loader, loop, self._is_in_train_mode)
-        if shared is not None and (passes := self.parts.stepping.passes) and passes.data.order:
+        if shared is not None and passes and passes.data.order:
             passes.data.order.begun = begun
         if shared is None and not (loop and loop.trains) and not takes_one_batch():
             self.parts.showing.before_reading()
