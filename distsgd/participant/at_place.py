@@ -238,7 +238,7 @@ class AtPlace(Participant):
         if not is_alike or self.phase is Phase.COMPUTING:
             self._randomness.separate(self._worker.step)
         elif self._loop.workers > 1 or self.rank > 0:
-            self._randomness.unite(self._worker.step)
+            self._randomness.unite(self._worker.step, self._loop.final_random)
 
     def _gather(self, value: Any) -> dict[int, Any]:
         with self._loop.meeting(may_be_alone=True, purpose=meetings.Purpose.GATHER), self._stepper.watch:

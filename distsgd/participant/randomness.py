@@ -6,6 +6,7 @@ agree on a random split, a new head or a noisy evaluation, although they have dr
 
 import random
 from collections.abc import Mapping
+from typing import Any
 
 import numpy as np
 import torch
@@ -37,8 +38,11 @@ class Randomness:
             mixed = stream_seed(checksum(torch.get_rng_state()), "machine", self.rank, step) % 2**31
             self._seed((MARK + self.rank) << 32 | mixed)
 
-    def unite(self, step: int) -> None:
+    def unite(self, step: int, of_first: Mapping[str, Any]) -> None:
+        """Go on with the generators `of_first` machine's first process, as far as this one has had the same."""
         self._seed(stream_seed(self._scripts_seed, "all machines", step) % 2**31)
+        same = {name: each for name, each in of_first.items() if self._offsets.get(name) == 0}
+        random_states.restore(random_states.read(self.device) | same, self.device)
 
     def _seed(self, number: int) -> None:
         """A generator that the script has seeded by process stays apart from those of the machine's other processes."""

@@ -43,6 +43,7 @@ from distsgd.own_loop.mean_model.averaging import Weights
 from distsgd.own_loop.ranks.peers import NoPeers
 from distsgd.own_loop.ranks.together import say
 from distsgd.own_loop.ranks.watch import log
+from distsgd.own_loop.script import random_states
 from distsgd.own_loop.stepper import Stepper
 from distsgd.own_loop.storage.earlier_rule import comparable
 from distsgd.own_loop.storage.uploads import Uploads
@@ -95,6 +96,7 @@ class ElasticLoop:
         self.has_own_data = False
         self.meets_any = False  # it averages with those who come, even if others do not
         self.final_copies: list[Tensor] | None = None  # those of `finish()`, if it has taken the others' final model
+        self.final_random: dict[str, Any] = {}  # the generators of the first machine's script, with a split batch
         self.ownership: Ownership | None = None  # with a growing batch, all workers are equal
         self._leading: Leading | None = None
         if place.joined and place.joined.batch == SPLIT:
@@ -317,6 +319,7 @@ class ElasticLoop:
         self.end_steps()
         final = final_state.complete(stepper, self.handover.side, loaded, names_weights=self.place.joined is not None)
         final |= {"settings": self.settings, "total": self._total, "copies": [*copies]}
+        final |= {"random": random_states.read(stepper.flat.device)} if self.is_split else {}
         members = transport.membership.view.members
         self.has_led = self.leads  # any later, the first worker may have ended, and the next would lead too
         PresentPeers(transport).processes()  # nobody hangs up while its part of the last mean is on the way
@@ -496,6 +499,7 @@ class ElasticLoop:
         places.leave(self.place.store, f"{training.folder}/")
         self._check(comparable(final["settings"], stepper.method))
         final_state.adopt(stepper, final)
+        self.final_random = random_states.copied(final.get("random", {}))
         if fallback is None:
             self.handover.side.load_state_dict(final.get("side", {}))
             self.final_copies = final.get("copies", [])

@@ -32,7 +32,7 @@ from distsgd.own_loop.storage.model_state import plain_names
 from distsgd.own_loop.storage.pretrained import named_tensors
 
 FINAL = "final.pt"
-WITH_TENSORS = "weights", "pretrained", "side", "copies"  # keys of a final model
+WITH_TENSORS = "weights", "pretrained", "side", "copies", "random"  # keys of a final model
 
 
 class Training(NamedTuple):
