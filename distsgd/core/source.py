@@ -21,7 +21,9 @@ def blocks_around(file: str, line: int) -> list[ast.AST]:
 def function_at(file: str, line: int) -> ast.FunctionDef | None:
     """Return the function that begins at this line, with any decorators."""
     found = (each for each in ast.walk(_tree(file)) if isinstance(each, ast.FunctionDef))
-    return next((each for each in found if [*each.decorator_list, each][0].lineno == line), None)
+    return next(
+        (each for each in found if (each.decorator_list[0] if each.decorator_list else each).lineno == line), None
+    )
 
 
 @cache

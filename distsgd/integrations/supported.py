@@ -26,7 +26,8 @@ LIGHTNING = Support(
     oldest=(2, 5),
     newest=(2, 6),
     needed="",
-    needed_for_elastic="""_run _checkpoint_connector _logger_connector strategy._optimizers fit_loop._data_fetcher
+    needed_for_elastic="""_run _checkpoint_connector strategy._optimizers fit_loop._data_fetcher
+        _logger_connector._first_loop_iter _logger_connector._current_fx
         fit_loop._combined_loader fit_loop._can_stop_early fit_loop._should_accumulate
         fit_loop.epoch_loop._batches_that_stepped fit_loop.epoch_loop._build_kwargs fit_loop.epoch_loop._results
         fit_loop.epoch_loop.automatic_optimization._training_step fit_loop.epoch_loop.val_loop._evaluation_step""",

@@ -4,6 +4,7 @@ from dataclasses import KW_ONLY, dataclass, field
 
 from torch import Tensor
 
+from distsgd.split_batch.logs import Logs
 from distsgd.split_batch.quotas import Batch, Part
 from distsgd.split_batch.speed import Timer
 
@@ -34,6 +35,9 @@ class Attempt:
     totals: dict[str, list[float]] = field(default_factory=dict)  # that all machines have counted, by what they count
     lacks_counts: bool = False  # of some machine, in those
     tokens: float | None = None  # of this machine, if the script divides the step's loss by their number
+    gathers_logs: bool = False
+    logs: list[Logs] = field(default_factory=list)  # of this process, until they are
+    gathered_logs: list[Logs] = field(default_factory=list)
     kept_loss: float = 0.0  # of the samples that were in time
 
 

@@ -1,15 +1,19 @@
 """Ends a step's computing: finds out whose samples are in the gradient, and gives all machines the same one."""
 
+import json
 from collections.abc import Callable
 from functools import partial
 
 from torch import Tensor
 
 from distsgd.core.elastic.packing import State
+from distsgd.own_loop.ranks.together import gather
 from distsgd.own_loop.steps import plain_arithmetic
 from distsgd.split_batch.attempt import Attempt, total_of
 from distsgd.split_batch.led.messages import Closing
 from distsgd.split_batch.led.orders import Closed, Orders
+from distsgd.split_batch.logs import Logs, of_whole_batches
+from distsgd.split_batch.options import Loss
 from distsgd.split_batch.polling import added_up, inside, poll
 from distsgd.split_batch.rates import Rates
 
@@ -22,11 +26,13 @@ class Closer:
         self.dealer = orders.dealer
         self.rates = Rates(orders.loop.stepper)
         self.loss: Tensor | float = 0.0  # of the whole step
+        self._logs: list[Logs] = []  # likewise
         self._stepper = orders.loop.stepper
         self._closed: Closed | None = None  # the running step, once an added machine has heard of it
         self._has_asked = False
 
     def forget(self) -> None:
+        self._logs = []
         self._closed = None
         self._has_asked = False
 
@@ -36,13 +42,20 @@ class Closer:
         reduction = stepper.reduction
         processes = self.orders.loop.local.size
         own = [each / processes for each in inside(stepper, [float(total_of(attempt.losses)), any(reduction.unused)])]
-        rows = poll(stepper, [*own, self.rates.checksum()])
+        text = self._take_logs(attempt)
+        rows = poll(stepper, [*own, len(text), self.rates.checksum()])
         assert self.dealer.agreed.deal is not None
-        total, lacking, _ = added_up(rows)
+        total, lacking, has_logs, _ = added_up(rows)
         attempt.kept_loss = total / len(self.dealer.agreed.deal.ranks)
         self.loss = total / len(rows)
         if len({row[-1] for row in rows.values()}) > 1 and not self.orders.are_given:
             self.rates.take_first(min(rows))
+        if has_logs:
+            texts = poll(stepper, [*text.ljust(int(max(row[2] for row in rows.values())))])
+            attempt.gathered_logs += [each for row in texts.values() for each in _logs_in(bytes(map(int, row)))]
+            if [*texts] != [*rows]:
+                attempt.lacks_counts = True
+                return [*texts]
         if lacking == len(rows):  # the optimizer must pass over a parameter that no sample has used
             answers = poll(stepper, inside(stepper, [not each for each in reduction.unused]))
             for parameter, count in zip(reduction.parameters, added_up(answers), strict=True):
@@ -50,6 +63,23 @@ class Closer:
             attempt.lacks_counts |= [*answers] != [*rows]
             return [*answers]
         return [*rows]
+
+    def _take_logs(self, attempt: Attempt) -> bytes:
+        """Return those of this machine's processes that have not been gathered, as JSON."""
+        if not attempt.gathers_logs:
+            return b""
+        own, attempt.logs = json.dumps(attempt.logs, default=lambda each: each.tolist()), []
+        texts = gather(self._stepper, own)[: self.orders.loop.local.size]
+        found = [logs for text in texts for logs in json.loads(text)]
+        return json.dumps(found).encode() if found else b""
+
+    def whole_logs(self, attempt: Attempt) -> list[Logs]:
+        """Call this once the step is complete. A machine that has not shared all of it has heard them."""
+        if self._closed:
+            return [Logs(*each) for each in self._closed.closing.logs]
+        parts = [*attempt.gathered_logs, *_logs_in(self._take_logs(attempt))]
+        self._logs = of_whole_batches(parts, are_sums=self.dealer.agreed.cutting.logs == Loss.SUM)
+        return self._logs
 
     def keep_work(self, attempt: Attempt, present: list[int]) -> bool:
         """Turn the mean of the `present` machines into a sum to which this one can add the rest, if possible."""
@@ -91,7 +121,7 @@ class Closer:
             self.orders.close(closing, gradient)
 
     def _closing(self, attempt: Attempt, is_empty: bool, saved_s: float) -> Closing:
-        return Closing(float(self.loss), self.rates.own(), saved_s, attempt.checksum, is_empty, [])
+        return Closing(float(self.loss), self.rates.own(), saved_s, attempt.checksum, is_empty, self._logs, [])
 
     def follow(self, attempt: Attempt) -> Closing | None:
         """Take the first machine's rates, and its gradient unless this one has it. Return None if that is lost."""
@@ -116,3 +146,7 @@ class Closer:
             parameter.grad = None if gradient is None else gradient.to(parameter.device)
         for own, value in zip(self._stepper.flat.statistics(), state["statistics"], strict=True):
             own.copy_(value)
+
+
+def _logs_in(text: bytes) -> list[Logs]:
+    return [Logs(*each) for each in json.loads(text.strip() or b"[]")]

@@ -192,6 +192,8 @@ class Dealer:
         options = self.options
         if self.settings.cut is False or self.agreed.cutting.loss == Loss.JOINT or options.together:
             return 0
+        if self.insists and self.agreed.cutting.logs == Loss.JOINT:
+            return 0
         joins_batches = options.shape.processes > 1 and not options.is_free
         if self._spares_batch_norm or (self.insists and joins_batches and self.agreed.cutting.loss == Loss.TOKEN_MEAN):
             return 0
@@ -369,11 +371,13 @@ class Dealer:
 
     def _take_cutting(self, found: Cutting) -> None:
         agreed = self.agreed
-        if agreed.proofs.doubted not in ([], [*found]):
+        if agreed.proofs.doubted[:-1] not in ([], [*found[:-1]]):  # whatever it logs
             agreed.inexact |= int(Inexact.OTHER_LOSS)
         agreed.proofs.doubted = []
         agreed.is_forced = found.loss == Loss.JOINT and bool(self.settings.cut)
         agreed.cutting = Cutting(Loss.MEAN) if agreed.is_forced else found
+        if self.insists and found.logs == Loss.JOINT:
+            self.announcer.keep_whole(messages.JOINT_LOGS)
         if agreed.cutting.loss == Loss.JOINT:
             self.announcer.keep_whole(messages.NO_PROOF)
             agreed.chosen_for_s = 0.0

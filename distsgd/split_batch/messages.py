@@ -9,6 +9,7 @@ from distsgd.split_batch.quotas import Deal
 NOTABLE = 0.15  # a smaller change of the quota only shows in `distsgd status`
 SMALL_FOR_BATCH_NORM = f"BatchNorm would see fewer than {LEAST_SAMPLES} samples in a part"
 NO_PROOF = "its parts have not given the gradient of the whole, as with in-batch negatives or unmasked padding"
+JOINT_LOGS = "the values that it logs do not follow from those of a batch's parts"
 SENDS_LESS = "--method auto would send less, but is not exact"
 SAME_SAMPLES = (
     "gets THE SAME SAMPLES as another machine for other indices, so its dataset probably draws them by itself. "

@@ -26,6 +26,7 @@ class Cutting(NamedTuple):
     ignored: int = -100
     skipped: int = 0  # at the start of each sample
     has_class_weights: int = 0  # each label counts with its class's weight
+    logs: int = Loss.UNKNOWN  # how logged values follow from those of the parts. They share the tokens that count
 
 
 @dataclass(kw_only=True)
@@ -50,4 +51,5 @@ class StepOptions:
     other_modules: Sequence[Any] = ()  # that the script may run beside its model, such as a frozen backbone
     partial: list[str] = field(default_factory=list)  # the script's values that would lack the others' samples
     of_loss: list[str] = field(default_factory=list)  # and those that would unless it gets the whole batch's loss
-    logged: list[str] = field(default_factory=list)  # what its framework logs of this machine's samples
+    logged: list[str] = field(default_factory=list)  # what its framework logs of each batch
+    has_logs: bool = False  # its adapter can log that for whole batches

@@ -28,6 +28,7 @@ from distsgd.split_batch.division import Division
 from distsgd.split_batch.exactness import Inexact
 from distsgd.split_batch.led.orders import Orders
 from distsgd.split_batch.led.results import Results
+from distsgd.split_batch.logs import Logs
 from distsgd.split_batch.opening import Opening
 from distsgd.split_batch.options import Cutting, Loss, StepOptions
 from distsgd.split_batch.polling import added_up, inside, of_first, poll
@@ -291,6 +292,8 @@ class Split:
         """
         if self._attempt is None:
             self._attempt = Attempt([*self.dealer.agreed.debts.owed], timer=Timer(self._worker))
+            has_company = len(self.dealer.agreed.arrivals) > 1
+            self._attempt.gathers_logs = self.options.has_logs and self._shares_gradients and has_company
             self._closer.forget()
             with plain_arithmetic(self._stepper.flat.device):
                 self._worker.late.begin_step()
@@ -369,6 +372,19 @@ class Split:
         """Note the script's own tensor, and the weight with which its backward pass has run."""
         if self._attempt:
             self._attempt.losses.append((loss.data, weight))
+
+    @property
+    def gathers_logs(self) -> bool:
+        """Whether the adapter must `note_logs` in this step, and then log the `whole_logs`."""
+        return self._attempt is not None and self._attempt.gathers_logs
+
+    def note_logs(self, logs: Logs) -> None:
+        if self._attempt:
+            self._attempt.logs.append(logs)
+
+    def whole_logs(self) -> list[Logs]:
+        """Return those of each batch of the complete step."""
+        return self._closer.whole_logs(self._attempt) if self._attempt and self._attempt.gathers_logs else []
 
     def weights(self, work: Work, tokens: Sequence[Sequence[float]] = ()) -> list[float]:
         """Return the factor for each pass's loss. `tokens` counts those of each sample, if `needs_tokens`."""
@@ -490,7 +506,8 @@ class Split:
         if names := [*self.options.partial, *(() if self.show_whole_loss() else self.options.of_loss)]:
             self.keep_alone(messages.reads_parts(names))
         if attempt.own_samples != attempt.samples and not self.dealer.why_alone:
-            self._name_partial([*names, *self.options.logged])
+            are_whole = attempt.gathers_logs and not (self.cuts and self.cutting.logs == Loss.JOINT)
+            self._name_partial([*names, *(() if are_whole else self.options.logged)])
         self._worker.quota = attempt.own_samples / attempt.samples
         self._worker.late.tokens = attempt.tokens
         self._random.use_scripts()

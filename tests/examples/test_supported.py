@@ -23,6 +23,7 @@ OPTIONAL += " _save_distributed_checkpoint"  # only Lightning's ModelParallelStr
 OPTIONAL += " _initialized"  # only some of Trainer's callbacks have it
 OPTIONAL += " _total_loss_scalar _globalstep_last_logged"  # Trainer sets them when it begins to train
 OPTIONAL += " _current_fx_name _metric_attributes _forward_hooks"  # they are only left out, or looked for
+OPTIONAL += " _reductions _update_count _computed _forward_cache _to_sync"  # those of torchmetrics
 PYTHONS = "_getframe _current_frames _fields _replace _inst"
 
 

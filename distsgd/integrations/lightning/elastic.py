@@ -255,7 +255,7 @@ class ElasticFit:
         self._agreed.clear()
         own = dict(self.trainer.callback_metrics)
         means = agreed_on(self.participant, own)
-        if self.participant.owner is not None:  # what training_step logs covers only each machine's samples
+        if self._split and self.participant.takes_local_steps:  # each machine has logged only its own samples
             logged = {each.meta.name for each in self.trainer.fit_loop.epoch_loop._results.values()}
             partial = {key: each for key, each in own.items() if {key, key.rpartition("_")[0]} & logged}
             if self.participant.of_owner(bool(partial)):

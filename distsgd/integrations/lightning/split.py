@@ -14,6 +14,7 @@ from torch import Tensor
 
 from distsgd.errors import require_shareable
 from distsgd.integrations.elastic.loader import PLACEHOLDER
+from distsgd.integrations.lightning.logs import TrainingLogs
 from distsgd.integrations.patching import surround
 from distsgd.integrations.split.passes import Passes
 
@@ -54,8 +55,8 @@ class SplitFit:
         }
         for name, is_there in obstacles.items():
             require_shareable(not is_there, "--batch", "split", f"cannot work with {name}", "use --batch grow")
-        passes.options.logged.append("what training_step logs")
         self.passes = passes
+        self._logs = TrainingLogs(trainer, passes)
 
     def time_passes(self) -> None:
         for batch in self.passes.trial():
@@ -65,6 +66,7 @@ class SplitFit:
         """Take the passes that are left after Lightning's last batch."""
         while self.passes.left or not self.passes.is_complete():
             self._compute(self.passes.take())
+        self._logs.log_whole_batches()
 
     def _real_batch(self, convert: Callable[[Any], Any], batch: Any) -> Any:
         """Lightning does this first with a batch. Counters are handed over as they are once it has counted that."""
@@ -100,7 +102,8 @@ class SplitFit:
         return self._output
 
     def _look_at_loss(self, training_step: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
-        output = training_step(*arguments, **options)
+        with self._logs.around_pass():
+            output = training_step(*arguments, **options)
         if isinstance(loss := output.get("loss") if isinstance(output, Mapping) else output, Tensor):
             self.passes.look_at(loss)
         return output

@@ -112,7 +112,11 @@ class ScriptValues:
         for path, text in earlier.items():
             if type(now := values.get(path)) in TEXTS and str(now) not in given:
                 is_alike = DIGITS.sub("", str(now)) == DIGITS.sub("", text)
-                set_values({path: type(now)(text)} if is_alike and _may_name_output(text) else {})
+                set_values(
+                    {path: (text if type(now) is str else PosixPath(text))}
+                    if is_alike and _may_name_output(text)
+                    else {}
+                )
 
     def scores(self) -> dict[str, Any]:
         """Return as JSON the numbers that have changed, but not in every step."""

@@ -172,12 +172,16 @@ class _Flow:
         names = [each.arg for each in (*node.args.posonlyargs, *node.args.args)]
         is_method = bool(members and names) and not inspect.ismodule(owner)
         given = dict(zip(names[is_method:], call.args, strict=False)) | {x.arg or "": x.value for x in call.keywords}
-        inner = _Flow(self.samples, self._depth + 1)
-        inner.named = self.named
-        inner._values = function.__globals__ | dict.fromkeys(names[:is_method], owner)
-        inner._covers = {name: cover for name, each in given.items() if (cover := self._cover(each))}
-        for statement, is_conditional in _in_order(node.body, inner._values) if inner._covers else ():
-            inner._take(statement, is_conditional)
+        if covers := {name: cover for name, each in given.items() if (cover := self._cover(each))}:
+            inner = _Flow(self.samples, self._depth + 1)
+            inner.named = self.named
+            inner.follow_call(node, function.__globals__ | dict.fromkeys(names[:is_method], owner), covers)
+
+    def follow_call(self, function: ast.FunctionDef, values: dict[str, Any], covers: dict[str, Cover]) -> None:
+        self._values = values
+        self._covers = covers
+        for statement, is_conditional in _in_order(function.body, values):
+            self._take(statement, is_conditional)
 
     def _note_loss(self, loss: ast.expr | None) -> None:
         """The step can only change the very tensor that `backward` has got, or that a GradScaler has scaled."""

@@ -7,7 +7,7 @@ import zlib
 from collections import deque
 from collections.abc import Callable, Generator, Iterator
 from contextlib import nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -26,9 +26,10 @@ from distsgd.own_loop.script.fingerprints import fingerprint
 from distsgd.participant.participant import Participant
 from distsgd.split_batch.cutting import losses
 from distsgd.split_batch.cutting.activations import release
-from distsgd.split_batch.cutting.loss_graph import class_weights_of, form_of
+from distsgd.split_batch.cutting.loss_graph import class_weights_of, form_of, unseen_terms
 from distsgd.split_batch.exactness import Inexact
-from distsgd.split_batch.options import Cutting, StepOptions
+from distsgd.split_batch.logs import Logs
+from distsgd.split_batch.options import Cutting, Loss, StepOptions
 from distsgd.split_batch.quotas import Batch
 from distsgd.split_batch.settings import Settings
 from distsgd.split_batch.shape import Shape, agreed_shape
@@ -58,6 +59,9 @@ class Pass:
     is_stand_in: bool = False  # for one that the script has dropped
     has_backward: bool = False
     loss: Tensor | None = None  # the script's own, until its backward pass
+    labels: Tensor | None = None  # if its logged values count by tokens
+    values: dict[str, Any] = field(default_factory=dict)  # see `Logs` for these two
+    counts: dict[str, Any] = field(default_factory=dict)
 
 
 class Passes:
@@ -94,6 +98,7 @@ class Passes:
         self._place = 0, 0, 0
         self._forecast: Callable[[], Iterator[Batch]] = lambda: iter(())
         self._read: deque[Any] = deque()
+        self._logging: list[Pass] = []  # of this work
         self._labels: list[Tensor] = []
         self._class_weights: Tensor | None = None
         self._weights: list[float] = []
@@ -150,6 +155,7 @@ class Passes:
         self.current = None
         self._has_gap = False
         self._weights = []
+        self._logging = []
         self._labels = []
         if self.split.needs_tokens:  # a script may take them out of its batch
             self._labels = [losses.labels_of(each, self._cutting) for each in self.read_ahead(self.left)]
@@ -197,6 +203,10 @@ class Passes:
         self.end_proof_pass()
         self.current = Pass(self._read.popleft(), len(self.work.batches[number]), number)
         self._latest.append(self.current)
+        if self.split.gathers_logs and self.work.parts[number]:
+            self._logging.append(self.current)
+            if self._cutting.logs == Loss.TOKEN_MEAN:
+                self.current.labels = losses.labels_of(self.current.batch, self._cutting)
         if number:
             self.probing = None
         elif self.probing:
@@ -285,6 +295,11 @@ class Passes:
         current = self.current
         return current is not None and not current.is_trial and (current.is_stand_in or not self.work.fraction)
 
+    @property
+    def holds_logs(self) -> bool:
+        """Whether the adapter must put what is logged into the current pass, or drop it if there is none."""
+        return self.current is None or self.current.is_trial or bool(self.proof) or self.split.gathers_logs
+
     def look_at(self, loss: Tensor) -> None:
         """Note the script's own loss, before a framework divides or scales it."""
         if self.current and loss.grad_fn:
@@ -311,7 +326,7 @@ class Passes:
         own = next(each for each in (unscaled, self.current.loss, loss) if each is not None)
         self.current.loss = None
         if loss.grad_fn and not self.participant.is_added and self.participant.present > 1 and is_first:
-            self.split.note_form(form_of(own))
+            self.split.note_form((form_of(own), unseen_terms(own)))
         if self._cutting.has_class_weights and loss.grad_fn:
             self._class_weights = class_weights_of(loss)
         weight = self._weight_of(self.current.number)
@@ -320,7 +335,7 @@ class Passes:
         with self.participant.accumulating() if self.left else nullcontext():
             is_measured = loss.grad_fn and not self.current.is_stand_in
             if self.proof and is_measured:
-                self.proof.backward(lambda factor: backward(loss * factor), own)
+                self.proof.backward(lambda factor: backward(loss * factor), own, self.current.values)
             elif probing and is_measured:
                 probing.backward(lambda factor: backward(loss * factor), own, None if self.is_idle else weight)
             elif self.is_idle and self.options.needs_graph:
@@ -351,10 +366,18 @@ class Passes:
     def is_complete(self) -> bool:
         """Call this after the last pass. If a machine has failed, the step begins again, and passes are `left`."""
         self._weight_of(0)
+        while self._logging:
+            self.split.note_logs(self._logs_of(self._logging.pop(0)))
         if self.split.is_complete():
             return True
         self.open(*self._place)
         return False
+
+    def _logs_of(self, taken: Pass) -> Logs:
+        weight: float = taken.samples
+        if taken.labels is not None:
+            weight = sum(losses.counted(taken.labels, self._cutting, taken.samples, self._class_weights))
+        return Logs(self.work.parts[taken.number][0].batch, weight, taken.values, taken.counts)
 
 
 def _is_known(batches: list[Batch] | None) -> bool:

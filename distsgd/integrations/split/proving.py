@@ -7,7 +7,7 @@ import atexit
 import copy
 import math
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
@@ -45,6 +45,7 @@ class Proof:
         self._marker = folder / HAS_FAILED
         self._rows: list[range] = []
         self._measured: list[Measured] = []
+        self._logged: list[dict[str, float]] = []  # in each of these passes
         self._failures = 0
         self._weights: list[Tensor] = []  # at which the whole was computed
         self._draws: list[Draw] = []
@@ -93,7 +94,7 @@ class Proof:
         mode = stack.enter_context(SameDraws(self._draws, self._rows[len(self._measured)], len(self._rows[0])))
         self._draws = self._draws if self._measured else mode.draws
 
-    def backward(self, backward: Callable[[float], object], loss: Tensor) -> None:
+    def backward(self, backward: Callable[[float], object], loss: Tensor, logged: Mapping[str, Any]) -> None:
         """`backward` gets the factor for the script's `loss`. A second one in the same pass ends the proof."""
         if self._running is None:
             self.give_up()
@@ -109,11 +110,14 @@ class Proof:
         with self._running, sampling(loss, split.parameters, discards=True) as gradients:
             backward(float(not split.is_sharded))
         self._running = None
+        self._logged[len(self._measured) :] = [{name: float(each) for name, each in logged.items()}]
         self._measured.append(measured := Measured(float(loss.detach()), gradients))
         if not (math.isfinite(measured.loss) and all(each.isfinite().all() for each in gradients)):
             self._fail()
         elif len(self._measured) == len(self._rows):
-            self.split.answer(self._compare(*self._measured))
+            found = self._compare(*self._measured)
+            is_joint = found.loss == Loss.JOINT
+            split.answer(found if is_joint else losses.with_logs(found, self._ways, self._logged, self._is_coarse))
 
     def _compare(self, whole: Measured, *parts: Measured) -> Cutting:
         """A sharded model shows no gradients. Its loss alone must then be exact, or clearly a sum."""

@@ -3,7 +3,6 @@
 The trainer still counts its own batches. Each but the last gets one pass or none, and the last gets all that are left.
 """
 
-import copy
 from collections.abc import Callable
 from contextlib import nullcontext
 from typing import Any
@@ -13,6 +12,7 @@ from torch import Tensor
 
 from distsgd.integrations.patching import patched
 from distsgd.integrations.split.passes import Passes
+from distsgd.integrations.transformers.trl_logs import TrlLogs
 
 
 class SplitTrainer:
@@ -24,16 +24,16 @@ class SplitTrainer:
         self._count = count
         self._compute = compute
         self._items: Any = None  # by which each loss is divided
+        self._logs = TrlLogs(trainer, passes)
         passes.options.grain *= max(1, trainer.args.n_gpu)  # Trainer assumes that DataParallel fills all its GPUs
         passes.options.needs_multiples = trainer.args.n_gpu > 1
-        passes.options.logged += ["the metrics that TRL adds to the log"] * ("_metrics" in vars(trainer))
         if getattr(trainer.args, "include_num_input_tokens_seen", False) not in (False, "no"):
             passes.options.partial.append("num_input_tokens_seen")
         passes.scale = 1.0
 
     def time_passes(self) -> None:
         for batch in self.passes.trial():
-            with patched(self.trainer, {"current_gradient_accumulation_steps": 1} | self._spare_metrics()):
+            with patched(self.trainer, {"current_gradient_accumulation_steps": 1}), self._logs.around_pass():
                 self._compute(self.trainer.model_wrapped, batch, self._items_in([batch]))
 
     def batches(self, count: int) -> tuple[list[Any], Any]:
@@ -69,6 +69,7 @@ class SplitTrainer:
                 with accelerator.no_sync(model) if passes.left > 1 else nullcontext():
                     self._take_pass(model)
             if passes.is_complete():
+                self._logs.log_whole_batches()
                 return torch.as_tensor(passes.split.loss, dtype=torch.float32, device=self.trainer.args.device)
             self._count_items()
 
@@ -78,6 +79,7 @@ class SplitTrainer:
         plain = trainer.accelerator.backward
 
         def backward(loss: Tensor, **options: Any) -> None:
+            self._logs.note()
             passes.backward(lambda weighted: plain(weighted, **options), loss)
 
         batch = passes.take()
@@ -89,7 +91,7 @@ class SplitTrainer:
             number = trainer.state.global_step * passes.own.accumulation + passes.current.number
             if own.get("_step") != number:  # GRPO counts its passes, to know when to generate
                 own.update(_step=number, _buffered_inputs=None)
-        with patched(trainer.accelerator, {"backward": backward}):
+        with patched(trainer.accelerator, {"backward": backward}), self._logs.around_pass():
             self._compute(model, batch, self._items_in(passes.proof.batches[:1]) if passes.proof else self._items)
 
     def _items_in(self, batches: list[Any]) -> Any:
@@ -112,8 +114,3 @@ class SplitTrainer:
             total = total // args.n_gpu if args.n_gpu > 1 else total / args.world_size  # as Trainer rounds
         self._items = torch.full_like(torch.as_tensor(self._items), max(total, 1e-9), dtype=torch.float32)
         return batches
-
-    def _spare_metrics(self) -> dict[str, Any]:
-        """TRL's trainers log a mean of all losses that they compute."""
-        own = vars(self.trainer)
-        return {name: copy.deepcopy(own[name]) for name in ("_metrics", "_total_train_tokens") if name in own}

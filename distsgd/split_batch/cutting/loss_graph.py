@@ -12,13 +12,15 @@ NEAR = 24  # operations
 
 def form_of(loss: Tensor) -> tuple[str, ...]:
     """Return the operations that give single numbers. They change when a term is added, as after a warm-up."""
-    return tuple(sorted(node.name() + " by 0" * _is_off(node) for node in _nodes(loss, only_numbers=True)))
+    return tuple(sorted(node.name() for node in _nodes(loss, only_numbers=True)))
 
 
-def _is_off(node: Any) -> bool:
-    """Return whether it multiplies a term by a constant 0, so that no proof sees that term."""
-    if node.name() != "MulBackward0":
-        return False
+def unseen_terms(loss: Tensor) -> int:
+    """Count those that are multiplied by a constant 0. A proof says nothing about them."""
+    return sum(node.name() == "MulBackward0" and _is_zero(node) for node in _nodes(loss, only_numbers=True))
+
+
+def _is_zero(node: Any) -> bool:
     inputs = zip(("_saved_self", "_saved_other"), node.next_functions, strict=True)
     constants = (torch.as_tensor(getattr(node, name)) for name, (earlier, _) in inputs if earlier is None)
     return any(each.is_cpu and not each.any() for each in constants)

@@ -83,9 +83,29 @@ def fitting(
     ways: Mapping[Cutting, list[float]], whole: float, parts: Sequence[float], is_coarse: bool
 ) -> dict[Cutting, list[float]]:
     """Keep the ways that give the loss of the whole. Their order stays."""
-    errors = {
-        way: abs(whole - sum(weight * loss for weight, loss in zip(weights, parts, strict=True) if weight))
-        for way, weights in ways.items()
-    }
     tolerance = (COARSE_ROUNDING if is_coarse else ROUNDING) * max(map(abs, (whole, *parts)))
-    return {way: weights for way, weights in ways.items() if errors[way] <= tolerance}
+    return {way: weights for way, weights in ways.items() if _error(weights, whole, parts) <= tolerance}
+
+
+def with_logs(
+    cutting: Cutting, ways: Mapping[Cutting, list[float]], logged: Sequence[Mapping[str, float]], is_coarse: bool
+) -> Cutting:
+    """Add the way that best gives all values which were `logged` of the whole, from those of its parts."""
+    whole, *parts = logged
+    if not whole:
+        return cutting
+    ways = {
+        way: each for way, each in ways.items() if way == cutting or not way.loss == cutting.loss == Loss.TOKEN_MEAN
+    }
+    errors = dict.fromkeys(ways, 0.0)
+    for name, value in whole.items():
+        values = [each.get(name, math.nan) for each in parts]
+        ways = fitting(ways, value, values, is_coarse)
+        for way, weights in ways.items():
+            errors[way] += _error(weights, value, values) / (abs(value) or 1)
+    best = min(ways, key=errors.__getitem__, default=Cutting(Loss.JOINT))
+    return (best if best.loss == Loss.TOKEN_MEAN else cutting)._replace(loss=cutting.loss, logs=best.loss)
+
+
+def _error(weights: Sequence[float], whole: float, parts: Sequence[float]) -> float:
+    return abs(whole - sum(weight * each for weight, each in zip(weights, parts, strict=True) if weight))

@@ -60,4 +60,5 @@ class Closing(NamedTuple):
     saved_s: float
     samples: int  # a checksum of the step's
     is_empty: bool  # the gradient has overflowed
+    logs: list[Any]  # of the step's whole batches
     pieces: list[int]  # of the gradient in the backlog, unless the receiver has it already

@@ -3,6 +3,7 @@
 import lightning
 import sentences
 import torch
+import torchmetrics
 from lightning.pytorch.plugins.precision import MixedPrecision
 
 
@@ -10,10 +11,18 @@ class Module(lightning.LightningModule):
     def __init__(self):
         super().__init__()
         self.net = sentences.Net()
+        self.accuracy = torchmetrics.Accuracy("multiclass", num_classes=16)
+        self.seen = []
 
     def training_step(self, batch, _):
         loss = self.net(**batch)["loss"]
         self.log("loss", loss, on_epoch=True)
+        self.accuracy(self.net.layers(batch["input_ids"][:, 0]).detach(), batch["input_ids"][:, 1])
+        self.log("accuracy", self.accuracy, on_epoch=True)
+        if sentences.OPTIONS.get("logs_largest"):
+            self.log("largest", batch["input_ids"].sum(1).max().float())
+        if sentences.OPTIONS.get("keeps_losses"):
+            self.seen.append(loss.item())
         return loss
 
     def validation_step(self, batch, _):
@@ -25,7 +34,13 @@ class Module(lightning.LightningModule):
         return [optimizer], [{"scheduler": schedule, "interval": "step"}]
 
 
+class Logger(lightning.pytorch.loggers.logger.DummyLogger):
+    def log_metrics(self, metrics, step):
+        logs.append(metrics)
+
+
 module = Module()
+logs = []
 scaler = torch.GradScaler("cpu", 2.0**50, backoff_factor=2.0**-20)  # two steps overflow
 trainer = lightning.Trainer(
     max_epochs=sentences.EPOCHS,
@@ -34,9 +49,12 @@ trainer = lightning.Trainer(
     gradient_clip_val=sentences.CLIP,
     devices=sentences.OPTIONS.get("devices", 1),
     plugins=MixedPrecision("16-mixed", "cpu", scaler) if sentences.OPTIONS.get("fp16") else None,
-    logger=False,
+    logger=Logger() if sentences.OPTIONS.get("logs") else False,
+    log_every_n_steps=1,
     enable_progress_bar=False,
     enable_model_summary=False,
 )
 trainer.fit(module, sentences.loader(), torch.utils.data.DataLoader(sentences.DATA[:6], 3))
 sentences.save_result(module.net, step=trainer.global_step, scale=scaler.get_scale())
+if logs:
+    torch.save([*logs, {"next draw": torch.rand(()).item()}], "logs.pt")

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import sentences
+import torch
 import transformers
 from sentences import OPTIONS
 
@@ -53,3 +54,6 @@ if sentences.STEPS:
     trainer._get_train_sampler = lambda *_: sentences.Endless()
 trainer.train()
 sentences.save_result(model, step=trainer.state.global_step, last_loss=trainer.state.log_history[-2]["loss"])
+if OPTIONS.get("logs"):
+    names = "loss", "entropy", "mean_token_accuracy", "num_tokens"
+    torch.save([{name: float(each[name]) for name in names} for each in trainer.state.log_history[:-1]], "logs.pt")

@@ -1,0 +1,47 @@
+"""What TRL and Lightning log of a training is what they would log alone, or the first machine trains alone."""
+
+import signal
+
+import pytest
+import torch
+from test_split_adapters import EXACT, command
+
+pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
+
+
+def with_same_logs(machines, words, *flags, trouble=lambda *_: None):
+    """Return the first machine."""
+    (alone := machines.add()).start(*words)
+    first, second = (machines.join(words, *EXACT, "--machines", "2", *flags, SAMPLE_S="0.01") for _ in range(2))
+    trouble(first, second)
+    assert machines.ends(alone, first) == [0, 0], machines.outputs
+    found, expected = (torch.load(each.folder / "logs.pt") for each in (first, alone))
+    torch.testing.assert_close(found, expected, rtol=0, atol=2e-4, msg=lambda text: text + machines.outputs)
+    assert "THIS MACHINE'S SAMPLES" not in first.output
+    return first
+
+
+@pytest.mark.parametrize("adapter", ["trl", "lightning"])
+def test_cut_batches_in_led_steps(machines, adapter):
+    def freeze(first, second):
+        machines.until_said(first, "cuts the batches")
+        machines.until_batches(second, 4)
+        second.signal_command(signal.SIGSTOP)
+        machines.until_batches(first, 4)
+        second.signal_command(signal.SIGCONT)
+
+    with_same_logs(machines, command(adapter, logs=True, batch=12, accumulation=1, epochs=8), trouble=freeze)
+
+
+@pytest.mark.parametrize("adapter", ["trl", "lightning"])
+def test_accumulated_batches_in_lockstep(machines, adapter):
+    first = with_same_logs(machines, command(adapter, logs=True), "--set", "quotas=[7,5]")
+    assert "cuts the batches" in first.output
+
+
+@pytest.mark.parametrize(
+    ("option", "why"), [("logs_largest", "the values that it logs do not follow"), ("keeps_losses", "(self.seen)")]
+)
+def test_other_values_keep_the_batch_whole(machines, option, why):
+    words = command("lightning", logs=True, batch=12, accumulation=1, epochs=5, **{option: True})
+    assert why in with_same_logs(machines, words).output, machines.outputs
