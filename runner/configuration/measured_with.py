@@ -12,7 +12,6 @@ from distsgd.runner.configuration import run_variables
 from distsgd.runner.runs import checkpoints, configured
 from distsgd.runner.runs.files import read_json
 from distsgd.runner.runs.folder import RunFolder, run_folder
-from distsgd.runner.runs.permissions import exists
 from distsgd.runner.settings.schema import Config
 
 KEY = "measured_with"
@@ -61,7 +60,7 @@ def record(config: Config, record_fingerprints: Callable[[], None]) -> None:
 
 
 def _of_stored(run: RunFolder) -> list[str] | None:
-    if exists(run.path) and (exists(run.summary_file) or exists(run.job_file) or checkpoints.newest(run.path)):
+    if run.path.exists() and (run.summary_file.exists() or run.job_file.exists() or checkpoints.newest(run.path)):
         with contextlib.suppress(OSError, ValueError, LookupError, AttributeError, TypeError):  # damaged files
             config = configured.whole(run.config_file)
             variables = (read_json(run.environment_file) or {}).get("variables")

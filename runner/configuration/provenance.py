@@ -24,7 +24,6 @@ from distsgd.runner.errors import ConfigError
 from distsgd.runner.runs import checkpoints, configured, kept_files
 from distsgd.runner.runs.files import read_json, write_json
 from distsgd.runner.runs.folder import RunFolder, group_folders, run_folder
-from distsgd.runner.runs.permissions import exists
 from distsgd.runner.runs.siblings import Siblings
 from distsgd.runner.settings import corrections
 from distsgd.runner.settings.config import select
@@ -72,7 +71,7 @@ def _adopt_earlier_run(config: Config) -> None:
     for keys in (["graph_fingerprint"], ["graph_fingerprint", "code", "data_fingerprint"]):
         found = {key: config[key] for key in keys if config.get(key)}
         earlier = config | dict.fromkeys(found, UNKNOWN)
-        if not found or exists(run_folder(config)) or not is_reusable(folder := run_folder(earlier), config):
+        if not found or run_folder(config).exists() or not is_reusable(folder := run_folder(earlier), config):
             continue
         if (read_json(folder / FOUND_BY) or found) == found:
             config.update(earlier)

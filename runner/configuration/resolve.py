@@ -36,7 +36,6 @@ from distsgd.runner.data.files import notes
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.folder import RunFolder, check_writable, run_folder
-from distsgd.runner.runs.permissions import exists
 from distsgd.runner.settings.config import check_target, iterations, scaled_lr, select
 from distsgd.runner.settings.identity import PROVENANCE, UNKNOWN, chosen
 from distsgd.runner.settings.schema import Composed, Config
@@ -91,7 +90,7 @@ def resolve(composed: Composed) -> Config:
         _check_elastic(config)
     earlier = _run_with_colons(config, colon_targets, dataset)
     measured_with.record(config, lambda: _record_provenance(config, dataset))
-    if earlier and not exists(run_folder(config)):
+    if earlier and not run_folder(config).exists():
         if config.code:
             earlier.setdefault("code", UNKNOWN)
             note = "an earlier version made this run and did not track edits to this code; rerun=true runs it again"
@@ -100,7 +99,7 @@ def resolve(composed: Composed) -> Config:
         config.update(earlier)
     if _is_one_by_one(config) and not _was_one_by_one(run_folder(config)):
         config["problem"]["one_by_one"] = True  # or it would have the identity of problem.batched=auto
-    if dataset is not None and not config.is_analytic and not exists(run_folder(config)):
+    if dataset is not None and not config.is_analytic and not run_folder(config).exists():
         repeating.check(config, dataset)
     if not config.dry_run:
         check_writable(config.results_dir)

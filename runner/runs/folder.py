@@ -26,7 +26,7 @@ from distsgd.core.conf.build import renamed
 from distsgd.runner.errors import ConfigError, UnwritableError, require
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.files import BLOCK, Row, read_json, unwritable, write_json, writing
-from distsgd.runner.runs.permissions import exists, refusal
+from distsgd.runner.runs.permissions import refusal
 from distsgd.runner.settings.identity import chosen, identity
 from distsgd.runner.settings.schema import Config, Settings
 
@@ -101,7 +101,7 @@ class RunFolder:
 
     def status(self) -> str | None:
         """Return the run's status, or None if the folder holds no run."""
-        if exists(self.summary_file):
+        if self.summary_file.exists():
             return "finished"
         state = read_json(self.state_file)
         return None if state is None else str(state.get("status"))
@@ -139,7 +139,7 @@ def run_folder(config: Settings) -> Path:
     """Return the folder of the run with this resolved configuration."""
     name = identity(config)
     folders = [group / name for group in group_folders(config)]
-    return next(filter(exists, folders), folders[0])
+    return next(filter(Path.exists, folders), folders[0])
 
 
 def group_folders(config: Settings) -> list[Path]:

@@ -5,15 +5,10 @@ from collections.abc import Iterable
 from pathlib import Path
 
 
-def exists(path: Path) -> bool:
-    """Return whether the path exists. Unlike `Path.exists`, do not fail in a folder that this user may not enter."""
-    return os.access(path, os.F_OK)
-
-
 def refusal(paths: Iterable[Path]) -> str | None:
     """Explain why this user cannot write or create one of these paths. Return None if all are writable."""
     for path in paths:
-        nearest = next(filter(exists, (path, *path.parents)), None)
+        nearest = next(filter(Path.exists, (path, *path.parents)), None)
         if nearest is not None and not os.access(nearest, os.R_OK | os.W_OK) and (owner := _owner(nearest)):
             return (
                 f"{nearest} belongs to {owner}, and you may not write to it; ask for access (chmod -R g+rwX, and "

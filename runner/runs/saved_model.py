@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.files import read_json, write_json
-from distsgd.runner.runs.permissions import exists
 from distsgd.runner.settings.schema import Config
 
 WEIGHTS, PRETRAINED, PICKLED = NAMES = "model.safetensors", "model", "model.pt"
@@ -41,13 +40,13 @@ def write_report(folder: Path, content: Report) -> None:
 
 def inside(folder: Path) -> Path | None:
     """Return the model in this folder, or None."""
-    return next((folder / name for name in NAMES if exists(folder / name)), None)
+    return next((folder / name for name in NAMES if (folder / name).exists()), None)
 
 
 def find(folder: Path) -> Path | None:
     """Return the run's model, or else its spare if this machine has that."""
     spare = report(folder).spare
-    return inside(folder) or (Path(spare) if spare and exists(Path(spare)) else None)
+    return inside(folder) or (Path(spare) if spare and Path(spare).exists() else None)
 
 
 def remove(path: Path) -> None:
@@ -71,13 +70,13 @@ def why_missing(folder: Path, config: Config) -> str:
         return "the model has not reached this machine; each machine that trained to the end has it in its node-N"
     if problem is None:
         return "this run has kept no model; save_model=true rerun=true trains it again and keeps it"
-    if spare and exists(Path(spare)):
+    if spare and Path(spare).exists():
         remedy = f"It is in {spare} instead: move it to the run's folder"
     elif can_be_made_up(folder, config):
         remedy = f"Make room and repeat the command, which resumes from step {max(checkpoints.steps(folder))}"
     else:
         remedy = "Make room and add rerun=true, which trains it again"
-    elsewhere = f". {host} may still have it in {spare}" if spare and not exists(Path(spare)) else ""
+    elsewhere = f". {host} may still have it in {spare}" if spare and not Path(spare).exists() else ""
     return f"THE MODEL IS NOT IN THE RUN'S FOLDER ({problem}). {remedy}{elsewhere}"
 
 
