@@ -5,13 +5,13 @@ Those that differ from the defaults are listed under `measured_with`, which is p
 
 import contextlib
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 from distsgd.errors import as_typed, require
 from distsgd.runner.configuration import run_variables
 from distsgd.runner.runs import checkpoints, configured
 from distsgd.runner.runs.files import read_json
-from distsgd.runner.runs.folder import RunFolder, run_folder
+from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.settings.schema import Config
 
 KEY = "measured_with"
@@ -42,24 +42,8 @@ def listed(config: Config, variables: Mapping[str, str]) -> list[str]:
     return [f"{name}={as_typed(value)}" for name, value in values.items()]
 
 
-def record(config: Config, record_fingerprints: Callable[[], None]) -> None:
-    """Complete a configuration's identity. A run that a version without `measured_with` has stored keeps its own."""
-    wanted, given = listed(config, run_variables.asked(config)), config.copy()
-    record_fingerprints()
-    unlisted = RunFolder(run_folder(config))
-    stored = None if config.rerun else _of_stored(unlisted)
-    problem = f"was measured with {', '.join(stored or ())}, which this command lacks"
-    remedy = "add that, or type another results_dir, or rerun=true to set the run aside"
-    require(wanted or not stored, unlisted.path, ..., problem, remedy)
-    if wanted and stored is None:
-        config[KEY] = wanted
-    elif wanted and wanted != stored:  # the fingerprints may be those of that other run
-        config.clear()
-        config.update(given | {KEY: wanted})
-        record_fingerprints()
-
-
-def _of_stored(run: RunFolder) -> list[str] | None:
+def of_stored(run: RunFolder) -> list[str] | None:
+    """Return the conditions that the files of a run show, or None if there is no run to keep."""
     if run.path.exists() and (run.summary_file.exists() or run.job_file.exists() or checkpoints.newest(run.path)):
         with contextlib.suppress(OSError, ValueError, LookupError, AttributeError, TypeError):  # damaged files
             config = configured.whole(run.config_file)
@@ -70,6 +54,6 @@ def _of_stored(run: RunFolder) -> list[str] | None:
 
 def check_shell(config: Config, run: RunFolder) -> None:
     """Refuse to go on with a stored run in a shell that has other variables, because the run would inherit these."""
-    before, now = [*config.measured_with] or _of_stored(run) or [], listed(config, run_variables.asked(config))
+    before, now = [*config.measured_with] or of_stored(run) or [], listed(config, run_variables.asked(config))
     problem = f"the run began with {', '.join(before) or 'no variables'}, but would now have {', '.join(now) or 'none'}"
     require(before == now, "environment", ..., problem, "export the same, or type run-experiment for a new run")

@@ -19,14 +19,11 @@ from distsgd.core.conf.build import locate, parameters_of, targets
 from distsgd.runner.configuration import code_fingerprint, data_fingerprint
 from distsgd.runner.configuration.code_fingerprint import is_own, of_code, own_targets
 from distsgd.runner.configuration.graphs import check_graph
-from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.runs import checkpoints, configured, kept_files
-from distsgd.runner.runs.files import read_json, write_json
-from distsgd.runner.runs.folder import RunFolder, group_folders, run_folder
+from distsgd.runner.runs import kept_files
+from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.siblings import Siblings
 from distsgd.runner.settings import corrections
-from distsgd.runner.settings.config import select
 from distsgd.runner.settings.identity import GROUPS, PROVENANCE, UNKNOWN, chosen, content, flat, following_from_steps
 from distsgd.runner.settings.schema import Config
 
@@ -35,19 +32,16 @@ if TYPE_CHECKING:
 
 BY_CONTENT = {"dataset": "data_fingerprint", "topology": "graph_fingerprint", "sampling": "split_fingerprint"}
 """What these groups make is hashed, whichever files they read."""
-FOUND_BY = "found_by.json"  # in a run without fingerprints
 LARGEST_KEPT = 16 << 20  # bytes
 
 
 def record(config: Config, dataset: Dataset | None) -> None:
-    """Write the fingerprints into a configuration. If the run already exists without them, mark them as unknown."""
+    """Write the fingerprints into a configuration."""
     if code := of_code(config):
         config["code"] = code
     if dataset is not None:
         data_fingerprint.record(config, dataset)
     _refuse_default_files(config)
-    if not config.rerun:
-        _adopt_earlier_run(config)
 
 
 def _refuse_default_files(config: Config) -> None:
@@ -62,25 +56,6 @@ def _refuse_default_files(config: Config) -> None:
                 problem = f"its default is the file {path}, whose edits would give no new run"
                 remedy = f"type {group}.{name}={path} if that is an input, or else name it inside your code"
                 raise ConfigError(f"{group}.{name}", ..., problem, remedy)
-
-
-def _adopt_earlier_run(config: Config) -> None:
-    """Find the run of a version that recorded fewer fingerprints. It belongs to the files that first find it."""
-    if code_fingerprint.edits_built_in(config):
-        return
-    for keys in (["graph_fingerprint"], ["graph_fingerprint", "code", "data_fingerprint"]):
-        found = {key: config[key] for key in keys if config.get(key)}
-        earlier = config | dict.fromkeys(found, UNKNOWN)
-        if not found or run_folder(config).exists() or not is_reusable(folder := run_folder(earlier), config):
-            continue
-        if (read_json(folder / FOUND_BY) or found) == found:
-            config.update(earlier)
-            if not config.dry_run:
-                with contextlib.suppress(OSError):  # another user's run
-                    write_json(folder / FOUND_BY, found)
-    if config.graph_fingerprint == UNKNOWN:
-        problem = "an earlier version made this run and did not record its graph; rerun=true runs it again"
-        note(f"topology={chosen(config, 'topology')}: {problem}")
 
 
 def keep_files(config: Config) -> None:
@@ -107,32 +82,6 @@ def check(config: Config) -> None:
     """Fail if the user's code or graph has changed since the run was configured."""
     code_fingerprint.check(config)
     check_graph(config)
-
-
-def is_reusable(folder: Path, config: Config) -> bool:
-    """Return whether the folder holds a finished, resumable or submitted run with the same `dataset.root`."""
-    if not os.access(folder, os.X_OK):
-        return False
-    run = RunFolder(folder)
-    if run.status() != "finished" and not checkpoints.newest(folder) and not run.job_file.exists():
-        return False
-    try:
-        roots = select(configured.part(run.config_file, "dataset"), "dataset.root"), config.dataset.get("root")
-    except ValueError:
-        return True
-    stored, wanted = (Path(root).expanduser().absolute() if root else None for root in roots)
-    return stored == wanted
-
-
-def predates_sampling(config: Config) -> bool:
-    """Return whether these settings have a run from a version that always evaluated all held-out text."""
-    name = run_folder(config).name.partition("-")[0]
-    for folder in (path for group in group_folders(config) for path in group.glob(f"{name}-*")):
-        file = RunFolder(folder).config_file
-        with contextlib.suppress(ValueError):
-            if is_reusable(folder, config) and "evaluated_samples" not in configured.whole(file).dataset:
-                return True
-    return False
 
 
 def is_unknown(config: Config) -> bool:

@@ -3,25 +3,20 @@
 `resolve` fills in the open values and builds every part once, so mistakes are found before any process starts.
 """
 
-import copy
 import json
 import pickle
 from functools import lru_cache
-from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
-from distsgd.core.conf import names
-from distsgd.core.conf.build import renamed
 from distsgd.runner import data
 from distsgd.runner.cluster import make
 from distsgd.runner.configuration import (
     analytic,
+    earlier_runs,
     fine_tuning,
     inherited,
-    measured_with,
     outputs,
     protection,
-    provenance,
     run_length,
     run_variables,
     speedups,
@@ -34,10 +29,9 @@ from distsgd.runner.configuration.launcher_rules import choice_of, fill, rules_o
 from distsgd.runner.configuration.method import resolve_method
 from distsgd.runner.data.files import notes
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.runs import configured
-from distsgd.runner.runs.folder import RunFolder, check_writable, run_folder
-from distsgd.runner.settings.config import check_target, iterations, scaled_lr, select
-from distsgd.runner.settings.identity import PROVENANCE, UNKNOWN, chosen
+from distsgd.runner.runs.folder import check_writable, run_folder
+from distsgd.runner.settings.config import check_target, iterations, scaled_lr
+from distsgd.runner.settings.identity import chosen
 from distsgd.runner.settings.schema import Composed, Config
 
 if TYPE_CHECKING:
@@ -88,52 +82,12 @@ def resolve(composed: Composed) -> Config:
     protection.check_connections(config)
     if config.is_elastic:
         _check_elastic(config)
-    earlier = _run_with_colons(config, colon_targets, dataset)
-    measured_with.record(config, lambda: _record_provenance(config, dataset))
-    if earlier and not run_folder(config).exists():
-        if config.code:
-            earlier.setdefault("code", UNKNOWN)
-            note = "an earlier version made this run and did not track edits to this code; rerun=true runs it again"
-            notes[f"{', '.join(colon_targets)}: {note}"] = None
-        config.clear()
-        config.update(earlier)
-    if _is_one_by_one(config) and not _was_one_by_one(run_folder(config)):
-        config["problem"]["one_by_one"] = True  # or it would have the identity of problem.batched=auto
+    earlier_runs.identify(config, colon_targets, dataset, _dataset)
     if dataset is not None and not config.is_analytic and not run_folder(config).exists():
         repeating.check(config, dataset)
     if not config.dry_run:
         check_writable(config.results_dir)
-    composed.update(config)  # a plain dict was copied above
     return config
-
-
-def _is_one_by_one(config: Config) -> bool:
-    return config.launcher.simulated and not (config.timing_only or config.problem.batched)
-
-
-def _was_one_by_one(folder: Path) -> bool:
-    """Return whether the folder holds a run from the time when that was the default."""
-    try:
-        return select(configured.part(RunFolder(folder).config_file, "problem"), "problem.batched") is False
-    except OSError, ValueError:
-        return False
-
-
-def _record_provenance(config: Config, dataset: "Dataset | None") -> None:
-    if getattr(dataset, "is_sampled", False):
-        dataset = _text_of_earlier_run(config) or dataset
-    provenance.record(config, dataset)
-
-
-def _run_with_colons(config: Config, colon_targets: list[str], dataset: "Dataset | None") -> Config | None:
-    """Return the configuration of an existing run whose identity hashes `module:Class`, as released versions did."""
-    if not colon_targets or config.rerun:
-        return None
-    as_written = {names.standard(target): names.full(target) for target in colon_targets}
-    earlier = Config(renamed(config, lambda target: as_written.get(target, target)))
-    inherited.drop_unused_settings(earlier)  # with a colon, even the option's own target counted as a replacement
-    _record_provenance(earlier, dataset)
-    return earlier if provenance.is_reusable(run_folder(earlier), earlier) else None
 
 
 class Resolver:
@@ -150,7 +104,7 @@ class Resolver:
             config.update(pickle.loads(self._known[without_seed]) | {"seed": config["seed"]})
             return _promoted(config)
         resolved = resolve(config)
-        if not (any(key in resolved for key in PROVENANCE) or _is_one_by_one(resolved)):  # each seed's folder counts
+        if not earlier_runs.may_depend_on_folder(resolved):
             self._known[without_seed] = pickle.dumps(resolved)
         return resolved
 
@@ -222,24 +176,6 @@ def _resolve_batches(config: Config, dataset: "Dataset | None") -> int:
     sampler = make_sampler(config, dataset)
     notes.update(dict.fromkeys(remarks(config, sampler)))
     return sampler.iterations_per_epoch
-
-
-def _text_of_earlier_run(config: Config) -> "Dataset | None":
-    """If an earlier version made this run and evaluated all held-out text, do the same and return that dataset."""
-    is_default = "evaluated_samples" in config.dataset and "dataset.evaluated_samples" not in config.typed
-    if config.rerun or not is_default or not provenance.predates_sampling(config):
-        return None
-    earlier, saved_notes = copy.deepcopy(config), {**notes}
-    earlier.dataset["evaluated_samples"] = None
-    dataset = _dataset(earlier)
-    notes.clear()
-    notes.update(saved_notes)
-    provenance.record(earlier, dataset)
-    if not run_folder(earlier).exists():
-        return None
-    notes["runs from an earlier version keep evaluating all held-out text; rerun=true makes them again"] = None
-    config["dataset"] = earlier.dataset
-    return dataset
 
 
 def check_optimizer(config: Config, steps_per_epoch: int) -> None:
