@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 from distsgd.core.conf.build import as_config_error
 from distsgd.core.conf.checks import check_offload, momentum_problem, optimizer_steps
-from distsgd.runner.configuration import failures
+from distsgd.core.survival import check_survives, check_workers, goes_on, gossips, methods_in
 from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.inherited import drop_unused_method_settings
@@ -24,7 +24,7 @@ def resolve_method(config: Config) -> None:
     _check_optimizer(config, algorithm, name)
     if config.offload:
         check_offload(algorithm, name)
-    failures.check(config, algorithm, is_compressed)
+    _check_failures(config, algorithm, name, is_compressed)
     config["asynchronous"] = not getattr(algorithm, "synchronous", True)
     _resolve_centre(config, algorithm, name)
     if config.asynchronous and config.backend == "nccl":
@@ -67,3 +67,24 @@ def _check_optimizer(config: Config, algorithm: "Algorithm", name: str) -> None:
     if "signs" in steps and optimizer.get("clip_norm") is not None:
         problem = f"{name} takes sign steps, whose length does not depend on the gradient"
         raise ConfigError("optimizer.clip_norm", optimizer["clip_norm"], problem, "leave it out")
+
+
+def _check_failures(config: Config, algorithm: "Algorithm", name: str, is_compressed: bool) -> None:
+    """Refuse lost messages and absent workers if the method or the compression cannot recover from them."""
+    continues = config.failures["collective"] == "continue"
+    if continues:
+        check_survives(algorithm, is_compressed, f"algorithm={name}", "failures.collective", "continue")
+        if not config.launcher.simulated:
+            check_workers("nodes", config.nodes, config.workers, "use fewer, or algorithm.worker=node")
+        if gossips(algorithm):
+            config["gossips"] = True
+    needs_every_message = any(getattr(part, "needs_every_message", False) for part in methods_in(algorithm))
+    if not config.launcher.simulated or not (is_compressed or needs_every_message):
+        return
+    name = f"compression={config.choices.get('compression')}" if is_compressed else name
+    lossy = [f"cluster.{link}.loss" for link in ("inter", "intra") if (config.cluster.get(link) or {}).get("loss")]
+    if lossy := lossy + ["failures.plan" for event in config.failures["plan"] if "loss" in event]:
+        raise ConfigError(lossy[0], ..., f"{name} needs every message", "leave it out, or pause workers instead")
+    if not continues and any("dies_at_s" in event for event in config.failures["plan"]):
+        remedy = "add failures.collective=continue" if goes_on(algorithm) else "leave it out"
+        raise ConfigError("failures.plan", ..., f"{name} needs every message", f"{remedy}, or pause workers instead")

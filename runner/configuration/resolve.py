@@ -6,6 +6,7 @@
 import json
 import pickle
 from functools import lru_cache
+from importlib.util import find_spec
 from typing import TYPE_CHECKING, cast
 
 from distsgd.runner import data
@@ -15,7 +16,6 @@ from distsgd.runner.configuration import (
     earlier_runs,
     fine_tuning,
     inherited,
-    outputs,
     protection,
     run_length,
     run_variables,
@@ -30,7 +30,7 @@ from distsgd.runner.configuration.method import resolve_method
 from distsgd.runner.data.files import notes
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.runs.folder import check_writable, run_folder
-from distsgd.runner.settings.config import check_target, iterations, scaled_lr
+from distsgd.runner.settings.config import check_target, iterations, scaled_lr, select
 from distsgd.runner.settings.identity import chosen
 from distsgd.runner.settings.schema import Composed, Config
 
@@ -51,8 +51,7 @@ def resolve(composed: Composed) -> Config:
     if config.is_analytic:
         analytic.resolve_settings(config)
     launcher.resolve_settings(config)
-    outputs.check_trackers(config)
-    outputs.resolve_saving(config)
+    _resolve_outputs(config)
     _check_torch(config)  # this imports torch, so the quick checks come first
     from distsgd.runner.configuration import rehearsal, repeating
 
@@ -113,6 +112,18 @@ def _promoted(composed: Composed) -> Config:
     """Turn a `Composed` into a `Config` in place, because callers keep using the object."""
     composed.__class__ = Config  # type: ignore[assignment]
     return cast("Config", composed)
+
+
+def _resolve_outputs(config: Config) -> None:
+    """Check what a run writes besides its records: the copies for trackers, and the trained model."""
+    for name in config.trackers:
+        spec = find_spec(name)
+        if spec is None or spec.origin is None:  # a folder of logs, such as ./wandb, has no origin
+            key = "recording.tracker" if select(config, "recording.tracker") == name else "tensorboard"
+            raise ConfigError(key, select(config, key), "is not installed", f"pip install 'distsgd[{name}]'")
+    is_possible = not (config.save_model and config.timing_only)
+    require(is_possible, "save_model", True, "problem=none trains no model", "leave one of them out")
+    fill(config, save_model=not config.launcher.simulated)
 
 
 def _check_elastic(config: Config) -> None:

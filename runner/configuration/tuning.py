@@ -10,7 +10,7 @@ from typing import Any
 from distsgd.core.conf.build import dotted, fits, locate, parameters_of
 from distsgd.runner.data.files import notes
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.settings.config import RATES, TUNE, check_target, has, select
+from distsgd.runner.settings.config import RATES, TUNE, check_target, has, put, select
 from distsgd.runner.settings.identity import ledger_entry
 from distsgd.runner.settings.schema import Config, Node, Settings, TuningSchema
 
@@ -27,7 +27,7 @@ def begin_at_defaults(config: Settings, options: Node) -> None:
     """Turn `tune` into `tune:DEFAULT` where it has replaced a number of the merged option files."""
     for key in _marked(config):
         if key not in RATES and select(config, key) == TUNE and type(default := select(options, key)) in (int, float):
-            _set(config, key, f"{TUNE}:{default}")
+            put(config, key, f"{TUNE}:{default}")
 
 
 def open_keys(config: Settings) -> list[str]:
@@ -56,10 +56,10 @@ def make_provisional(config: Settings) -> None:
         remedy = "tune with launcher=simulated, or use launcher=slurm"
         require(not config.launcher.rendezvous, key, TUNE, problem, remedy)
         if key in RATES:
-            _set(config, key, _provisional_rate(config, key))
+            put(config, key, _provisional_rate(config, key))
             continue
         first, *others = _given(config, key)
-        _set(config, key, first)
+        put(config, key, first)
         if others:
             config.setdefault("to_try", {})[key] = [first, *others]
     config["tuning"]["key"] = "+".join(keys)
@@ -68,11 +68,6 @@ def make_provisional(config: Settings) -> None:
 def _marked(config: Settings) -> list[str]:
     values = dotted({group: config.get(group) for group in OF_A_METHOD})
     return [key for key, value in values.items() if isinstance(value, str) and value.partition(":")[0] == TUNE]
-
-
-def _set(config: Settings, key: str, value: object) -> None:
-    path, _, name = key.rpartition(".")
-    select(config, path)[name] = value
 
 
 def _fits(config: Settings, key: str, value: object) -> bool:

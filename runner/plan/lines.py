@@ -1,13 +1,14 @@
-"""Plans the lines of a search."""
+"""Plans the lines of a search or a race round by round, and keeps all rounds on one version of the user's files."""
 
 from collections.abc import Sequence
 
-from distsgd.runner.configuration.same_version import require_same
 from distsgd.runner.configuration.tuning import make_provisional
+from distsgd.runner.errors import ConfigError
 from distsgd.runner.plan import one_machine
 from distsgd.runner.plan.planned_run import PlannedRun, resolved
 from distsgd.runner.request.compose import compose_all
 from distsgd.runner.request.request import Request
+from distsgd.runner.settings.identity import PROVENANCE, content, flat, method_name
 from distsgd.runner.settings.schema import Config
 
 
@@ -19,7 +20,7 @@ def plan_lines(request: Request, lines: Sequence[tuple[PlannedRun, Request]]) ->
     runs = _planned(request, [(origin.config, line) for origin, line in lines])
     origins = [*{origin.settings: origin for origin, _ in lines}.values()]
     for before, now in zip(origins, _planned(request, origins), strict=True):
-        require_same(before.config, now.config)
+        _require_same(before.config, now.config)
     return runs
 
 
@@ -32,3 +33,15 @@ def _planned(request: Request, lines: Sequence[tuple[Config, Request]]) -> list[
         if request.baseline and origin.algorithm == one_machine.METHOD:
             one_machine.without_method(config)
     return resolved(composed, name_line=True)
+
+
+def _require_same(before: Config, now: Config) -> None:
+    """Refuse to go on if one command line has given two different runs. Resolve `now` after the runs of a round."""
+    old, new = (dict(flat(content(each))) for each in (before, now))
+    if not (keys := [key for key in old | new if old.get(key) != new.get(key)]):
+        return
+    files = [key.removesuffix("_fingerprint") for key in keys if key in PROVENANCE]
+    what = f"its {' and its '.join(files)}" if files else f"an option file ({', '.join(keys)})"
+    problem = f"{what} changed while this command ran, and runs of two versions cannot be compared"
+    remedy = "repeat the command to start again with the new version, or undo the edit first to continue"
+    raise ConfigError(method_name(before), ..., problem, remedy)

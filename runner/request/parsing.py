@@ -4,17 +4,29 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from distsgd.runner.errors import require
+from distsgd.runner.report.sizes import parse_size
 from distsgd.runner.request import catalogue
-from distsgd.runner.request.flags import split_flags
-from distsgd.runner.request.request import Request
+from distsgd.runner.request.request import Request, Setting
 from distsgd.runner.request.short_names import in_full
 from distsgd.runner.request.typed import settings
 
 
 def parse(arguments: Sequence[str]) -> Request:
     """Read the command line of `run-experiment`. The keys of the result are in full."""
-    words, flags = split_flags(arguments)
-    request = replace(Request.of(settings(words)), baseline=flags.baseline, where=flags.where, size=flags.size)
+    words, where, size = [], [], None
+    rest = (word for word in arguments if word != "--baseline")
+    for word in rest:
+        flag, is_joined, value = word.partition("=")
+        if flag not in ("--where", "--size"):
+            words.append(word)
+            continue
+        value = value if is_joined else next(rest, "")
+        if flag == "--size":
+            size = parse_size(value)
+        else:
+            require("=" in value, flag, value, "must be key=value", "write for example --where nodes=4,8")
+            where.append(Setting.of(value))
+    request = replace(Request.of(settings(words)), baseline="--baseline" in arguments, where=tuple(where), size=size)
     return with_full_keys(request)
 
 

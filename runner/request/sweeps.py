@@ -30,7 +30,7 @@ from distsgd.runner.request.option_files import OwnFolders
 from distsgd.runner.request.request import ComposedRun, Request
 from distsgd.runner.request.typed import refusal
 from distsgd.runner.settings import yaml_numbers
-from distsgd.runner.settings.config import MOST_RUNS, TUNE, checked, has, plain, select
+from distsgd.runner.settings.config import MOST_RUNS, TUNE, checked, has, plain, put
 from distsgd.runner.settings.schema import Composed, Node
 
 ESSENTIAL_OPTIMIZERS = ("plain_sgd", "signed_sgd", "inner_muon")
@@ -74,8 +74,7 @@ class Alike:
             _set_values(example, numbers)  # checks and converts their types
             config: Composed = pickle.loads(pickled)
             for each in numbers:
-                group, _, name = each.key_or_group.rpartition(".")
-                (select(config, group) if group else config)[name] = OmegaConf.select(example, each.key_or_group)
+                put(config, each.key_or_group, OmegaConf.select(example, each.key_or_group))
             return config
         example = pickle.loads(self.merged)
         _set_values(example, values)

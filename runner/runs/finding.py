@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import lru_cache
@@ -10,7 +11,6 @@ from typing import Any
 
 from distsgd.errors import as_typed, require
 from distsgd.runner.runs import archives, configured
-from distsgd.runner.runs.copies import without_copies
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import as_meant, natural_order, shorten, unknown_name
 from distsgd.runner.runs.run import Run, is_scalar, read
@@ -40,7 +40,7 @@ def find_runs(
             return filter_runs(found, where)
         if known := {run.group for run in every} - {"."}:
             raise unknown_name("experiment", experiment, known)
-    runs = without_copies(_runs_below(start, root))
+    runs = _without_copies(_runs_below(start, root))
     if any(run.status != "foreign" for run in runs):
         return filter_runs(runs, where)
     if problems := [run.problem for run in runs if run.problem and not run.stray]:
@@ -232,3 +232,27 @@ def _is_ignored(entry: os.DirEntry[str]) -> bool:
 
 def _group(folder: Path, root: Path) -> str:
     return folder.parent.relative_to(root).as_posix() if folder != root else "."
+
+
+def _without_copies(runs: list[Run]) -> list[Run]:
+    """Count each run once despite backups and links, and add a notice for each folder of copies.
+
+    The original lies below its own experiment or algorithm. If there is no original, the most advanced copy counts.
+    """
+    by_identity, copies = defaultdict(list), defaultdict(list)
+    for run in runs:
+        if run.readable:
+            by_identity[run.identity].append(run)
+    for same in (each for each in by_identity.values() if len(each) > 1):
+        originals = [run for run in same if run.group == (run.values.get("experiment") or run.values.get("algorithm"))]
+        originals = originals or [max(same, key=lambda run: (run.summary is not None, str(run.state.get("updated"))))]
+        for run in same:
+            if run not in originals:
+                copies[run.folder.parent, run.group, originals[0].folder.parent].append(run.folder)
+    skipped = {folder for folders in copies.values() for folder in folders}
+    runs = [run for run in runs if run.folder not in skipped]
+    for (place, group, home), folders in sorted(copies.items()):
+        several = f"{place}: {len(folders)} runs in it are copies of those in {home}"
+        problem = several if len(folders) > 1 else f"{folders[0]}: is a copy of the run in {home}"
+        runs.append(Run(place, group, "foreign", problem=problem))
+    return runs

@@ -83,6 +83,12 @@ def has(config: Mapping[str, object], key: str) -> bool:
     return isinstance(node, dict) and name in node
 
 
+def put(config: Settings, key: str, value: object) -> None:
+    """Set the value of a dotted key. Its group must exist."""
+    group, _, name = key.rpartition(".")
+    (select(config, group) if group else config)[name] = value
+
+
 def plain(composed: DictConfig, choices: dict[str, str | None]) -> Composed:
     """Convert Hydra's result to plain dicts and lists."""
     container = OmegaConf.to_container(composed, resolve=True)

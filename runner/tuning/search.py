@@ -1,22 +1,24 @@
 """One search: the runs that differ only in their seeds get the same values, which trials with other seeds choose."""
 
+import copy
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cache
 from pathlib import Path
 
-from distsgd.runner.configuration.resolve import classes_of
+from distsgd.core.conf.build import as_config_error
+from distsgd.runner.configuration.method import resolve_method
+from distsgd.runner.configuration.resolve import check_optimizer, classes_of, steps_of
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.request.request import Request
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.metrics import duration
 from distsgd.runner.runs.run import Run
-from distsgd.runner.settings.config import RATES, select
+from distsgd.runner.settings.config import RATES, put, select
 from distsgd.runner.settings.identity import UNKNOWN
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.tuning import scales
-from distsgd.runner.tuning.allowed import refusal_of
 from distsgd.runner.tuning.grid import Grid
 from distsgd.runner.tuning.outcomes import COST_KEYS, DIVERGED, Criterion, Outcome, Point, best_of, mean_of, ranked
 
@@ -52,13 +54,13 @@ class Search:
         return scales.scale_of(name, provisional, settings.factor, lambda value: self._allows({key: value}))
 
     def _allows(self, values: dict[str, float]) -> bool:
-        return refusal_of(self.config, values) is None
+        return _refusal_of(self.config, values) is None
 
     def _check_listed(self) -> None:
         """Refuse a listed value that would never be tried."""
         for key, values in self.config.get("to_try", {}).items():
             for value in sorted({*values} - {point[self.keys.index(key)] for point in self.points}):
-                raise refusal_of(self.config, {key: value}) or ConfigError(key, value, "fits none of the other values")
+                raise _refusal_of(self.config, {key: value}) or ConfigError(key, value, "fits none of the other values")
 
     @property
     def most_trials(self) -> int:
@@ -184,3 +186,19 @@ def searches_of(cells: Iterable[PlannedRun]) -> list[Search]:
 def _combination(config: Config) -> Path:
     any_seed = {"seed": 0, "split_fingerprint": UNKNOWN}  # a split may depend on the seed
     return run_folder(config if config.tuning.seeds == "same" else config | any_seed)
+
+
+def _refusal_of(config: Config, values: Mapping[str, float]) -> ConfigError | None:
+    """Return why a run's method, compression or optimizer refuses these values, or None if none does."""
+    if not (keys := [key for key in values if key not in RATES]):
+        return None
+    changed = copy.deepcopy(config)
+    for key in keys:
+        put(changed, key, values[key])
+    try:
+        resolve_method(changed)
+        if any(key.startswith("optimizer.") for key in keys):
+            check_optimizer(changed, round(steps_of(config) / config.epochs))
+    except (ConfigError, AssertionError) as error:
+        return as_config_error(error, keys[0])
+    return None
