@@ -10,9 +10,11 @@ from typing import Any
 
 from distsgd.errors import as_typed
 from distsgd.runner.runs import checkpoints
+from distsgd.runner.runs.configured import UNREADABLE
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.runs.siblings import UNREADABLE, Siblings
-from distsgd.runner.settings.config import select
+from distsgd.runner.runs.order import shorten
+from distsgd.runner.runs.siblings import Siblings
+from distsgd.runner.settings.config import has, select
 from distsgd.runner.settings.identity import PROVENANCE, as_before, content, flat, is_outside
 from distsgd.runner.settings.schema import Config
 
@@ -26,8 +28,7 @@ def explanation(folder: Path, config: Config, siblings: Siblings) -> str:
     if config.rerun or not (found := [*_predecessors(folder, config, siblings)]):
         return ""
     changes, path = min(found, key=lambda each: len(each[0]))
-    more = f", and {len(changes) - MOST_NAMED} more" if len(changes) > MOST_NAMED else ""
-    named = ", ".join(changes[:MOST_NAMED]) + more
+    named = shorten(changes, MOST_NAMED)
     return f"made again, because defaults or option files have changed ({named}); the earlier run is kept in {path}"
 
 
@@ -70,6 +71,4 @@ def _value(config: Config, key: str) -> Any:
     """Return a group's option or a key's value, also for a run that is older than the key."""
     if key in config.choices:
         return config.choices[key]
-    parent, _, name = key.rpartition(".")
-    node = select(config, parent) if parent else config
-    return node[name] if isinstance(node, dict) and name in node else as_before(key, config.choices).get(key)
+    return select(config, key) if has(config, key) else as_before(key, config.choices).get(key)

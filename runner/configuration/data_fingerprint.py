@@ -10,7 +10,7 @@ from contextlib import closing, suppress
 from functools import lru_cache, partial, wraps
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from distsgd.core.conf import names
 from distsgd.core.conf.build import targets
@@ -26,13 +26,12 @@ from distsgd.runner.settings.schema import Config
 if TYPE_CHECKING:
     from distsgd.runner.data.dataset import Dataset
 
-T = TypeVar("T")
 DIGITS = 6
 OF_OUTPUT = re.compile(r"log|out|save|cache|te?mp|results?|work")  # in the key of a folder
 MOST_READ = 2e9  # bytes of samples that a command reads to identify a class without files
 
 
-def once_for_each(function: Callable[..., T]) -> Callable[..., T]:
+def once_for_each[T](function: Callable[..., T]) -> Callable[..., T]:
     """Keep a function's result while the dataset, its first argument, lives. The runs of a sweep share theirs."""
     results: dict[int, T] = {}
 

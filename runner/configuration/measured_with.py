@@ -45,7 +45,7 @@ def listed(config: Config, variables: Mapping[str, str]) -> list[str]:
 def of_stored(run: RunFolder) -> list[str] | None:
     """Return the conditions that the files of a run show, or None if there is no run to keep."""
     if run.path.exists() and (run.summary_file.exists() or run.job_file.exists() or checkpoints.newest(run.path)):
-        with contextlib.suppress(OSError, ValueError, LookupError, AttributeError, TypeError):  # damaged files
+        with contextlib.suppress(*configured.UNREADABLE):
             config = configured.whole(run.config_file)
             variables = (read_json(run.environment_file) or {}).get("variables")
             return listed(config, run_variables.in_settings(config) if variables is None else variables)

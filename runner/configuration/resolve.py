@@ -27,7 +27,7 @@ from distsgd.runner.configuration.factories import make_algorithm, make_sampler,
 from distsgd.runner.configuration.graphs import resolve_graph
 from distsgd.runner.configuration.launcher_rules import choice_of, fill, rules_of
 from distsgd.runner.configuration.method import resolve_method
-from distsgd.runner.data.files import notes
+from distsgd.runner.data.files import note, notes
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.runs.folder import check_writable, run_folder
 from distsgd.runner.settings.config import check_target, iterations, scaled_lr, select
@@ -130,7 +130,7 @@ def _check_elastic(config: Config) -> None:
     make.failures(config)
     detection = f"a worker that is silent for {config.detection_s:g} s (failures.detection_s) is left out"
     staged = "; messages are staged through the host" if config.device == "cuda" else ""
-    notes[f"failures.collective=continue: {detection}{staged}"] = None
+    note(f"failures.collective=continue: {detection}{staged}")
 
 
 def _check_torch(config: Config) -> None:
@@ -213,8 +213,6 @@ def _check_stopping(config: Config) -> None:
     is_late = config.asynchronous and not config.launcher.simulated
     for key in ("stop_at", "patience"):
         if rules.get(key) is not None and is_late:
-            notes[
-                f"evaluation.{key}: has no effect on {chosen(config, 'algorithm')}, which is evaluated at its end"
-            ] = None
+            note(f"evaluation.{key}: has no effect on {chosen(config, 'algorithm')}, which is evaluated at its end")
     problem = "workers that fail and return would disagree on the best score"
     require(not (rules.patience and config.is_elastic), "evaluation.patience", rules.patience, problem, "leave it out")

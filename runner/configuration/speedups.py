@@ -12,7 +12,7 @@
 import json
 from typing import TYPE_CHECKING
 
-from distsgd.runner.data.files import notes
+from distsgd.runner.data.files import note
 from distsgd.runner.errors import require
 from distsgd.runner.problems.precision import compiler_error
 from distsgd.runner.settings.schema import Config, Node
@@ -38,7 +38,7 @@ def check(config: Config) -> None:
         require(problem.dtype == "float32", "precision", precision, "contradicts problem.dtype", "leave one out")
     if config.timing_only or (config.device == "cpu" and precision != "bfloat16"):
         if precision == "tf32":
-            notes["precision=tf32: has no effect without a GPU"] = None
+            note("precision=tf32: has no effect without a GPU")
         config["precision"] = "auto"
     if problem.compile and not config.launcher.on_slurm and (error := compiler_error(config.device)):
         raise error
@@ -83,4 +83,4 @@ def choose(config: Config, model: Node, dataset: "Dataset", steps: int) -> None:
         short = "the run is too short to pay for torch.compile"
         long = "dropout prevents torch.compile" if found.has_dropout else "compiling delays the first step by minutes"
         parts.append(long if is_long else short)
-    notes[f"precision={config.precision}: {'; '.join(parts)}. precision=float32 gives exact comparisons"] = None
+    note(f"precision={config.precision}: {'; '.join(parts)}. precision=float32 gives exact comparisons")

@@ -8,7 +8,7 @@ from dataclasses import asdict
 from typing import Any
 
 from distsgd.core.conf.build import dotted, fits, locate, parameters_of
-from distsgd.runner.data.files import notes
+from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.settings.config import RATES, TUNE, check_target, has, put, select
 from distsgd.runner.settings.identity import ledger_entry
@@ -117,9 +117,9 @@ def resolve_settings(config: Config) -> None:
     settings = config.tuning
     if settings.key is None:
         for typed in (each for each in config.typed if each.startswith("tuning.")):
-            notes[f"{typed}: has no effect without optimizer.lr=tune, or another key that is tune"] = None
+            note(f"{typed}: has no effect without optimizer.lr=tune, or another key that is tune")
     elif "tuning.start" in config.typed and {*settings.keys}.isdisjoint(RATES):
-        notes[f"tuning.start: is only for the rate; write {settings.keys[0]}=tune:{settings.start} instead"] = None
+        note(f"tuning.start: is only for the rate; write {settings.keys[0]}=tune:{settings.start} instead")
     for key in settings.keys:
         is_known = has(config, key) and key.partition(".")[0] in OF_A_METHOD
         require(is_known, "tuning.key", settings.key, "is set by the search", "write KEY=tune, as in optimizer.lr=tune")
@@ -149,7 +149,7 @@ def check_resolved(config: Config) -> None:
         remedy = "add tuning.by=steps or tuning.by=time"
         require(settings.target is None, "tuning.target", settings.target, f"tuning.by={settings.by} has none", remedy)
         if config.evaluation.stop_at is not None:
-            notes["evaluation.stop_at ends only the final runs; tuning.by=steps chooses the rate by it"] = None
+            note("evaluation.stop_at ends only the final runs; tuning.by=steps chooses the rate by it")
         return
     if (target := settings.target or config.evaluation.stop_at) is None:
         raise ConfigError("tuning.by", settings.by, "needs a top-1 or a loss to reach", "add tuning.target=0.8")

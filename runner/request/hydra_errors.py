@@ -64,11 +64,6 @@ def explained(words: list[str], folders: Sequence[Path]) -> Iterator[None]:
         raise _by_cause(error, words, folders) or _by_text(_first_line(error), words) from error
 
 
-def explain(error: BaseException, arguments: list[str], folders: Sequence[Path] = ()) -> str:
-    """Return the message that `explained` gives for an error."""
-    return str(_by_cause(error, arguments, folders) or _by_text(_first_line(error), arguments))
-
-
 def _by_cause(error: BaseException | None, words: list[str], folders: Sequence[Path]) -> ConfigError | None:
     match error:
         case None:

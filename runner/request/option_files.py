@@ -16,7 +16,7 @@ from omegaconf import OmegaConf
 from distsgd.core.conf.options import extended
 from distsgd.core.conf.yaml_files import find_yaml, read_yaml
 from distsgd.errors import ConfigError, as_typed
-from distsgd.runner.data.files import notes
+from distsgd.runner.data.files import note
 from distsgd.runner.request import hydra_keys
 from distsgd.runner.request.typed import built_in_options
 from distsgd.runner.settings.config import conf_dir
@@ -33,7 +33,7 @@ def look_into(folders: Sequence[Path]) -> None:
     SourcesRegistry.instance().types["file"] = OptionFiles
     for path in folders:
         if (path / "config.yaml").exists():
-            notes[f"{path}/config.yaml is not read; put your settings in a preset, {path}/experiment/mine.yaml"] = None
+            note(f"{path}/config.yaml is not read; put your settings in a preset, {path}/experiment/mine.yaml")
 
 
 class OwnFolders(SearchPathPlugin):

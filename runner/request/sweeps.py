@@ -140,9 +140,9 @@ class Composer:
             return [word]
         if not override.is_discrete_sweep():
             raise refusal(word, "a sweep needs separate values", "write key=1,2 or key=range(1,3)")
-        override = replace(override, config_loader=self.loader)
-        refuse_empty([override])
-        return [f"{override.get_key_element()}={value}" for value in override.sweep_string_iterator()]
+        if not (values := [*replace(override, config_loader=self.loader).sweep_string_iterator()]):
+            raise refusal(word, "matches nothing, so there is nothing to run", "--help lists the options")
+        return [f"{override.get_key_element()}={value}" for value in values]
 
     def _cell(self, words: Sequence[str]) -> ComposedRun:
         typed = [word for word in words if not _parse(word).is_hydra_override()]
@@ -262,19 +262,6 @@ def to_composed(merged: DictConfig, choices: dict[str, str | None], overrides: l
 def finished(config: Composed, overrides: list[str]) -> ComposedRun:
     settings = Request.of(overrides)
     return ComposedRun(checked(config, [each.key for each in settings]), settings)
-
-
-def refuse_empty(overrides: Sequence[Override]) -> None:
-    for each in overrides:
-        if each.is_sweep_override() and next(each.sweep_string_iterator(), None) is None:
-            problem = "matches nothing, so there is nothing to run"
-            raise refusal(str(each.input_line), problem, "--help lists the options")
-
-
-def as_typed(overrides: Sequence[Override]) -> dict[str, str]:
-    """Map Hydra's spelling of each override to the typed one. For example, Hydra spells 2024_123 as 2024123."""
-    single = [each for each in overrides if not each.is_sweep_override()]
-    return {f"{each.get_key_element()}={each.get_value_element_as_str()}": str(each.input_line) for each in single}
 
 
 def chosen(word: str, known: Sequence[str]) -> list[str]:

@@ -16,24 +16,20 @@ from distsgd.runner.settings.config import time_as_for
 from distsgd.runner.settings.identity import NAMED, chosen, provenance, settings, variant
 from distsgd.runner.settings.schema import Config
 
+UNREADABLE = (OSError, ValueError, LookupError, TypeError, AttributeError)
+"""What reading a damaged run may raise. Its keys may be missing, or of other types."""
 _ENTRY = rb"(?m)^%b:.*\n(?:[ -].*\n|\n)*"
 """A top-level key with its value. Entries are parsed and cached one by one, because runs share most of them."""
 
 
 @lru_cache(maxsize=1000)
-def parsed(text: bytes) -> Any:
+def _parse(text: bytes) -> dict[str, Any]:
     try:
         found = yaml.load(text, Loader=SafeLoader)
         if b"&" in text:  # refuse an anchor that contains itself
             json.dumps(found, default=str, skipkeys=True)
     except RecursionError as error:
         raise ValueError("nested too deeply") from error
-    return found
-
-
-def _parse(text: bytes) -> dict[str, Any]:
-    try:
-        found = parsed(text)
     except yaml.YAMLError as error:
         raise ValueError(str(error)) from error
     if not isinstance(found, dict):
@@ -63,9 +59,8 @@ def _entries(path: Path, key_pattern: str) -> dict[str, Any]:
 def whole(path: Path) -> Config:
     """Return the configuration, or raise ValueError if it cannot be read."""
     content = _content(path)
-    if re.sub(_ENTRY % rb"\w+", b"", content):  # text outside the entries may make the file invalid
-        return Config(_parse(content))
-    return Config(copy.deepcopy(_entries(path, r"\w+")))  # runs share the cached entries
+    has_other_text = re.sub(_ENTRY % rb"\w+", b"", content)  # which may make the file invalid
+    return Config(copy.deepcopy(_parse(content) if has_other_text else _entries(path, r"\w+")))  # both are cached
 
 
 def read_only(path: Path) -> Config:
@@ -81,22 +76,22 @@ def part(path: Path, key: str) -> dict[str, Any]:
 def as_summarised(path: Path) -> dict[str, Any]:
     """Return the settings under the keys that a summary uses. A damaged file gives fewer keys, or none."""
     try:
-        return summarised(_entries(path, r"\w+"))
+        return summarised(read_only(path))
     except ValueError:
         return {}
 
 
-def summarised(config: dict[str, Any]) -> dict[str, Any]:
+def summarised(config: Config) -> dict[str, Any]:
     """Like `as_summarised`, for a configuration."""
     algorithm, choices, launcher, problem, cost = (
         value if isinstance(value := config.get(key), dict) else {}
         for key in ("algorithm", "choices", "launcher", "problem", "cost")
     )
-    values = {**config} | choices | {group: chosen(Config(config), group) for group in NAMED if group in choices}
-    with contextlib.suppress(LookupError, TypeError, AttributeError, ValueError):
-        values |= provenance(Config(config))
-        values["variant"] = variant(Config(config))
-        values["settings"] = settings(Config(config))
+    values = {**config} | choices | {group: chosen(config, group) for group in NAMED if group in choices}
+    with contextlib.suppress(*UNREADABLE):
+        values |= provenance(config)
+        values["variant"] = variant(config)
+        values["settings"] = settings(config)
     values["launcher"] = kind = launcher.get("kind")
     values["clock"] = "virtual" if kind == "simulated" else "wall" if launcher else None
     if kind in ("simulated", "emulated"):
@@ -109,5 +104,5 @@ def summarised(config: dict[str, Any]) -> dict[str, Any]:
         values |= {"dataset": None, "model": None}
     nodes, gpus = config.get("nodes"), config.get("gpus_per_node")
     if isinstance(nodes, int) and isinstance(gpus, int) and algorithm:
-        values["workers"] = Config(config).workers if gpus else nodes
+        values["workers"] = config.workers if gpus else nodes
     return values

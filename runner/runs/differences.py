@@ -18,7 +18,7 @@ def settings_in_file(path: Path) -> Row:
     """Return all that determines a run's results, by dotted key. A damaged config.yaml gives nothing."""
     try:
         sections = scoped(configured.read_only(path))
-    except ValueError, LookupError, TypeError, AttributeError:
+    except configured.UNREADABLE:
         return {}
     settings = {}
     for section, values in sections.items():

@@ -29,8 +29,3 @@ def diverged_since(evaluations: Sequence[Mapping[str, Any]]) -> int | None:
     """Return the step from which all evaluations show divergence, or None if the last one does not."""
     diverged = list(takewhile(has_diverged, reversed(evaluations)))
     return int(diverged[-1].get("step") or 0) if diverged else None
-
-
-def ends_runs(config: Mapping[str, Any]) -> bool:
-    """Return whether a run stops when it diverges."""
-    return bool(config["evaluation"].get("stop_diverged"))

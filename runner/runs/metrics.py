@@ -116,10 +116,6 @@ HEADERS = {
 }
 
 
-def top1_key(evaluated_model: str | None) -> str:
-    return score_key("top1", evaluated_model)
-
-
 def score_key(judged_by: str | None, evaluated_model: str | None) -> str:
     """Return the key under which summaries and evaluations store the top-1 or the loss of the evaluated model."""
     of = {"centre": "centre", "workers": "workers_mean"}.get(evaluated_model or "", "mean_model")

@@ -223,7 +223,7 @@ def damage(folder: Path) -> str | None:
 
 def _config_problem(folder: Path) -> str | None:
     path = RunFolder(folder).config_file
-    with contextlib.suppress(ValueError, LookupError, TypeError, AttributeError):  # keys are missing, or of other types
+    with contextlib.suppress(*configured.UNREADABLE):
         if identity(configured.read_only(path)) == folder.name:
             return None
     return f"{path}: is not the whole configuration of this run"

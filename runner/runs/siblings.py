@@ -9,7 +9,6 @@ from distsgd.runner.runs import configured
 from distsgd.runner.runs.folder import RunFolder, group_folders
 from distsgd.runner.settings.schema import Config
 
-UNREADABLE = (OSError, ValueError, LookupError, TypeError, AttributeError)  # what a damaged run raises
 Stored = tuple[Path, Config]
 
 
@@ -29,7 +28,7 @@ class Siblings:
         if (group, key, more) not in self._indexes:
             index: dict[Hashable, list[Stored]] = {}
             for path, config in self._runs(group):
-                with contextlib.suppress(*UNREADABLE):
+                with contextlib.suppress(*configured.UNREADABLE):
                     index.setdefault(key(config, *more), []).append((path, config))
             self._indexes[group, key, more] = index
         return self._indexes[group, key, more]

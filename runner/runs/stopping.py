@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Literal
 
-from distsgd.runner.runs.divergence import ends_runs, has_diverged
+from distsgd.runner.runs.divergence import has_diverged
 from distsgd.runner.runs.metrics import score_key
 from distsgd.runner.settings.schema import Config
 
@@ -28,7 +28,7 @@ class Progress:
     def must_stop(self, config: Config, scores: Mapping[str, Any]) -> bool:
         """Count an evaluation, and return whether a rule ends the run."""
         rules = config.evaluation
-        if ends_runs(config) and has_diverged(scores):
+        if rules.stop_diverged and has_diverged(scores):
             return True
         if rules.stop_at is None and rules.patience is None:
             return False

@@ -28,10 +28,10 @@ class EvaluationSchema:
     model: str = "auto"
     own: str = "always"
     stop_diverged: bool = False
-    stop_at: float | None = field(default=None, kw_only=True)
-    patience: int | None = field(default=None, kw_only=True)
-    validation: float | None = field(default=None, kw_only=True)
-    train_samples: int | None = field(default=None, kw_only=True)
+    stop_at: float | None = None
+    patience: int | None = None
+    validation: float | None = None
+    train_samples: int | None = None
 
 
 @dataclass
@@ -94,16 +94,16 @@ class Schema:
     backend: str = "auto"
     precision: str = "auto"
     threads_per_worker: int = 1
-    offload: bool = field(default=False, kw_only=True)
+    offload: bool = False
     evaluation: EvaluationSchema = field(default_factory=EvaluationSchema)
-    tuning: TuningSchema = field(default_factory=TuningSchema, kw_only=True)
+    tuning: TuningSchema = field(default_factory=TuningSchema)
     server: ServerSchema = field(default_factory=ServerSchema)
     results_dir: str = "results"
     rerun: bool = False
     dry_run: bool = False
-    save_model: bool | None = field(default=None, kw_only=True)
+    save_model: bool | None = None
     checkpoint_every: Count = None
-    checkpoint_every_s: float | None = field(default=CHECKPOINT_EVERY_S, kw_only=True)
+    checkpoint_every_s: float | None = CHECKPOINT_EVERY_S
     record_every: Count = None
     warmup_iterations: Count = None
     tensorboard: bool = False

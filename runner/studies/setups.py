@@ -111,7 +111,7 @@ class ClusterRuns:
                 entry = Entry(configured.whole(path))
                 if entry.settings and not (only_real and entry.config.launcher.has_cluster):
                     self.runs[entry] = run
-            except ValueError, LookupError, TypeError, AttributeError:
+            except configured.UNREADABLE:
                 self.problems.append(f"skipped {path}: cannot be read")
 
     def of_study(self, study: catalogue.Study) -> list[Setup]:

@@ -141,7 +141,7 @@ def _portable_settings(config: Settings) -> dict[str, Any]:
 def _is_one_of(run: Run, cells: Sequence[dict[str, Any]]) -> bool:
     try:
         stored = _portable_settings(configured.whole(RunFolder(run.folder).config_file))
-    except ValueError, LookupError, TypeError, AttributeError:
+    except configured.UNREADABLE:
         return False
 
     def agrees(key: str, value: object) -> bool:
