@@ -38,7 +38,7 @@ from distsgd.runner.request.request import Request
 from distsgd.runner.runtimes.gradients import NoGradients
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
 from distsgd.runner.settings.config import conf_dir
-from distsgd.runner.settings.schema import Composed, Config, mapping
+from distsgd.runner.settings.schema import Composed, Config
 from distsgd.runner.training.simulation import Simulation
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -155,7 +155,7 @@ def configuration(option: str) -> tuple[Config, int]:
     chosen = {"algorithm": option} | brought(node)
     config["choices"] |= chosen
     for group, choice in chosen.items():
-        mapping(config)[group] = {key: value for key, value in read(choice, group).items() if key != "defaults"}
+        config[group] = {key: value for key, value in read(choice, group).items() if key != "defaults"}
     config["algorithm"] |= {key: value for key, value in {"S": 2, "budget": "equal"}.items() if key in node}
     changes = [config["algorithm"]] if "epoch" in node else config["topology"].get("phases", [])[1:]
     for number, change in enumerate(changes, 1):

@@ -123,7 +123,8 @@ def _resolve_outputs(config: Config) -> None:
             raise ConfigError(key, select(config, key), "is not installed", f"pip install 'distsgd[{name}]'")
     is_possible = not (config.save_model and config.timing_only)
     require(is_possible, "save_model", True, "problem=none trains no model", "leave one of them out")
-    fill(config, save_model=not config.launcher.simulated)
+    if config.save_model is None:
+        config["save_model"] = not config.launcher.simulated
 
 
 def _check_elastic(config: Config) -> None:

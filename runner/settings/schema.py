@@ -354,8 +354,3 @@ class Config(Settings):
     @property
     def global_batch_size(self) -> int:
         return self.ranks * self.batch_size
-
-
-def mapping(config: Settings) -> dict[str, Any]:
-    """Return the configuration as a tree, for keys that are only known by name."""
-    return config
