@@ -17,6 +17,7 @@ from distsgd.runner.runs.siblings import Siblings
 from distsgd.runner.settings.config import has, select
 from distsgd.runner.settings.identity import PROVENANCE, as_before, content, flat, is_outside
 from distsgd.runner.settings.schema import Config
+from distsgd.runner.settings.setting import Setting
 
 MOST_NAMED = 6
 ADDED_TO_STUDIES = {"sgp": {"topology.both_ways", "algorithm.in_turns"}}
@@ -38,7 +39,7 @@ def _predecessors(folder: Path, config: Config, siblings: Siblings) -> Iterator[
     for path, stored in siblings.like(config, _values, typed | {"seed", "data"}):
         run = RunFolder(path)
         with contextlib.suppress(*UNREADABLE):
-            earlier = stored | {"typed": [word.lstrip("+").partition("=")[0] for word in run.overrides()]}
+            earlier = stored | {"typed": [Setting.of(word).key for word in run.overrides()]}
             if path != folder and _is_same_command(earlier, config):
                 has_result = run.status() == "finished" or checkpoints.newest(path)
                 if has_result and (changes := _changes(earlier, config)):

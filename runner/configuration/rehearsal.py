@@ -47,7 +47,7 @@ def check(config: Config, dataset: Dataset, launcher: Rules, steps: int) -> None
         note(f"model.weights={model['weights']}: without dry_run, it is downloaded unless it is there")
         model = model | {"weights": None}
     one_at_a_time = config.batch_size == config.problem.accumulate
-    trial = try_network(model, examples, (name, "=".join(setting)), one_at_a_time)
+    trial = try_network(model, examples, (choice_of(config, "model"), setting), one_at_a_time)
     if trial.needs_two_samples:
         problem = f"{name} has BatchNorm layers that cannot train on one sample at a time"
         raise ConfigError("batch_size", config.batch_size, problem, f"use batch_size={2 * config.batch_size} or more")

@@ -118,10 +118,12 @@ def _argument_sets(target: Any, node: Mapping[str, Any], shape: tuple[int, ...],
     return [{name: known[name] for name in names if name in known and name not in node} for names in subsets]
 
 
-def try_network(node: Mapping[str, Any], examples: Examples, chosen: Setting, one_at_a_time: bool = False) -> Trial:
+def try_network(
+    node: Mapping[str, Any], examples: Examples, chosen: tuple[Setting, Setting], one_at_a_time: bool = False
+) -> Trial:
     """Run the model on real samples, and refuse it if it cannot train on them. The result is cached.
 
-    `chosen` names the model and the dataset in messages: ("model=lenet", "dataset=digits").
+    `chosen` names the model and the dataset in messages: (("model", "lenet"), ("dataset", "digits")).
     """
     return _trial(json.dumps(node), examples, *chosen, one_at_a_time)
 
@@ -181,9 +183,8 @@ def _dropouts(model: nn.Module) -> list[nn.Module]:
 
 
 @lru_cache(maxsize=16)
-def _trial(frozen: str, examples: Examples, choice: str, dataset: str, one_at_a_time: bool) -> Trial:
-    key, _, value = choice.partition("=")
-    node, setting, shape = json.loads(frozen), (key, value), examples.shape
+def _trial(frozen: str, examples: Examples, setting: Setting, dataset: Setting, one_at_a_time: bool) -> Trial:
+    node, shape = json.loads(frozen), examples.shape
     model = make_network(node, shape, examples.classes, seed=0)
     set_dropout_generator(model, torch.Generator())
     draws, changed, recomputes = False, None, False
@@ -201,7 +202,7 @@ def _trial(frozen: str, examples: Examples, choice: str, dataset: str, one_at_a_
         _checked_loss(model.eval(), examples, setting, dataset)
         if own := _own_loss(examples):
             with torch.no_grad():
-                outputs = _forward(model, examples.train, setting, dataset)
+                outputs = _forward(model, examples.train, setting, "=".join(dataset))
             own.check(outputs, examples.train[1], [*memory])
         if node["_target_"] == PRETRAINED and len(shape) == 1:
             problem, remedy = "lets each token see those after it, so it would learn nothing", "choose another model"
@@ -209,7 +210,7 @@ def _trial(frozen: str, examples: Examples, choice: str, dataset: str, one_at_a_
         if not node["_target_"].startswith("distsgd.models."):  # a user's model may behave differently in training
             state, before = torch.get_rng_state(), _plain_attributes(model)
             loss, applies["extra_loss"] = _checked_loss(model.train(), examples, setting, dataset)
-            problem = f"has the loss {float(loss.detach())} on its first batch of {dataset}"
+            problem = f"has the loss {float(loss.detach())} on its first batch of {'='.join(dataset)}"
             require(loss.isfinite() or not has_values, *setting, problem, "look for a log or a division of 0")
             draws = not torch.equal(state, torch.get_rng_state())
             changed = next((name for name, now in _plain_attributes(model).items() if before.get(name) != now), None)
@@ -336,10 +337,10 @@ def _forward(model: nn.Module, batch: Batch, setting: Setting, dataset: str, is_
         raise ConfigError(*setting, problem, remedy) from error
 
 
-def _checked_loss(model: nn.Module, examples: Examples, setting: Setting, dataset: str) -> tuple[Tensor, bool]:
+def _checked_loss(model: nn.Module, examples: Examples, setting: Setting, dataset: Setting) -> tuple[Tensor, bool]:
     """Return the loss of the training or the test samples, and whether the model adds terms to it."""
     (inputs, labels), mode = (examples.train, "training") if model.training else (examples.test, "evaluation")
-    output = _forward(model, (inputs, labels), setting, dataset, examples.is_standardised)
+    output = _forward(model, (inputs, labels), setting, "=".join(dataset), examples.is_standardised)
     logits, extra = output if isinstance(output, WithExtraLoss) else (output, None)
     own = _own_loss(examples)
     if own and labels.is_floating_point():  # only the loss knows which outputs it needs
@@ -364,18 +365,19 @@ def _checked_loss(model: nn.Module, examples: Examples, setting: Setting, datase
     return (loss, False) if extra is None else (loss + extra, True)
 
 
-def _check_logits(logits: Any, labels: Tensor, examples: Examples, setting: Setting, dataset: str, mode: str) -> None:
+def _check_logits(
+    logits: Any, labels: Tensor, examples: Examples, setting: Setting, dataset: Setting, mode: str
+) -> None:
     problem = f"gives labels of the shape {tuple(labels.shape)} and the type {labels.dtype}"
     is_usable = labels.dtype == torch.int64 and labels.dim() == (2 if len(examples.shape) == 1 else 1)
-    key, _, name = dataset.partition("=")
-    require(is_usable, key, name, problem, "give each sample, or each token of a text, one int64 label")
+    require(is_usable, *dataset, problem, "give each sample, or each token of a text, one int64 label")
     expected = (*labels.shape, examples.classes)
     remedy = f"it must return logits of shape {expected}"
     if not isinstance(logits, Tensor) or logits.shape[:-1] != expected[:-1]:
         found = f"the shape {tuple(logits.shape)}" if isinstance(logits, Tensor) else f"a {type(logits).__name__}"
         raise ConfigError(*setting, f"returns {found} for a batch of {len(labels)} in {mode}", remedy)
     if logits.shape[-1] < examples.classes:
-        problem = f"has {logits.shape[-1]} outputs, but {dataset} has {examples.classes} classes"
+        problem = f"has {logits.shape[-1]} outputs, but {'='.join(dataset)} has {examples.classes} classes"
         raise ConfigError(*setting, problem, remedy)
 
 

@@ -12,6 +12,7 @@ from distsgd.runner.runs.order import grouped
 from distsgd.runner.settings.config import RATES
 from distsgd.runner.settings.identity import PROVENANCE, method, settings_in
 from distsgd.runner.settings.schema import TuningSchema
+from distsgd.runner.settings.setting import Setting
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -102,7 +103,7 @@ def said_once(frame: Frame, keys: Iterable[str]) -> Frame:
 
     def kept(text: str | None, prefix: str = "") -> str:
         parts = (text or "").split(", ")
-        return ", ".join(part for part in parts if keys.isdisjoint(x + part.partition("=")[0] for x in ("", prefix)))
+        return ", ".join(part for part in parts if keys.isdisjoint(x + Setting.of(part).key for x in ("", prefix)))
 
     rows = records(frame)
     for row in rows:

@@ -16,6 +16,7 @@ from distsgd.runner.runs.run import ACTIVE, COUNTS, Run
 from distsgd.runner.settings.config import RATES, TUNE
 from distsgd.runner.settings.identity import IN_VARIANT, PROVENANCE, variant
 from distsgd.runner.settings.schema import Config, TuningSchema
+from distsgd.runner.settings.setting import Setting
 
 NOT_STARTED = "not started"
 _NOT_TUNED = "not tuned"
@@ -125,7 +126,7 @@ def _untuned_in(run: Run, listing: str) -> list[str]:
     """Return the parts of a run's `variant` or `settings` that its search does not choose."""
     names = {key.removeprefix("algorithm.") for key in _searched(run)}
     names |= {*RATES} if names & {*RATES} else set()
-    return [part for part in (run.values.get(listing) or "").split(", ") if part.partition("=")[0] not in {"", *names}]
+    return [part for part in (run.values.get(listing) or "").split(", ") if Setting.of(part).key not in {"", *names}]
 
 
 def _counts_steps(run: Run) -> bool:

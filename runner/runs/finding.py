@@ -16,6 +16,7 @@ from distsgd.runner.runs.order import as_meant, natural_order, shorten, unknown_
 from distsgd.runner.runs.run import Run, is_scalar, read
 from distsgd.runner.settings import config as configs
 from distsgd.runner.settings.identity import GROUPS, as_before, flat
+from distsgd.runner.settings.setting import Setting
 
 Notify = Callable[[str], None]
 _RUN_FILES = {"config.yaml", "state.json", "summary.json"}
@@ -95,7 +96,7 @@ def is_trial(run: Run) -> bool:
 
 def without_trials(runs: list[Run], where: Iterable[str] = ()) -> list[Run]:
     """Leave out the runs that only chose a learning rate, unless a condition is about `tuning.trial`."""
-    if any(condition.partition("=")[0] in TRIAL_KEYS for condition in where):
+    if any(Setting.of(condition).key in TRIAL_KEYS for condition in where):
         return runs
     kept = [run for run in runs if not is_trial(run)]
     if runs and not kept:
@@ -110,8 +111,9 @@ def filter_runs(runs: list[Run], where: Iterable[str], tell: Notify = lambda not
     A key is looked up in the summary, then in the configuration. Unreadable runs stay, so that they can be reported.
     """
     for condition in where:
-        key, equals, wanted = condition.partition("=")
-        require(key and equals, "--where", condition, "write key=value or key=value,value, for example --where nodes=4")
+        key, wanted, _ = Setting.of(condition)
+        form = "write key=value or key=value,value, for example --where nodes=4"
+        require(key and "=" in condition, "--where", condition, form)
         known = {name for run in runs if run.readable for name in run.values}
         values = {run.folder: run.values.get(key) for run in runs if run.readable}
         if known and key not in known:

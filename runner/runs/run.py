@@ -23,6 +23,7 @@ from distsgd.runner.runs.metrics import METRICS, has_accuracy, has_optimum, scor
 from distsgd.runner.runs.order import as_meant, is_number, shorten
 from distsgd.runner.runs.throughput import rates_of
 from distsgd.runner.settings.identity import PROVENANCE, identity, method, named_today
+from distsgd.runner.settings.setting import Setting
 
 STATUSES = ("queued", "running", "finished", "failed", "interrupted")
 ACTIVE = ("queued", "running")
@@ -134,8 +135,8 @@ class Run:
 @lru_cache(maxsize=1000)
 def _without_secrets(settings: str) -> str:
     """Hide the secrets that releases up to 9d4f8c29 have stored among "a=1, b=2"."""
-    parts = (each.partition("=") for each in settings.split(", "))
-    return ", ".join(key + sign + ("REMOVED" if is_exposed(key, value) else value) for key, sign, value in parts)
+    parts = ((text, Setting.of(text)) for text in settings.split(", "))
+    return ", ".join(f"{each.key}=REMOVED" if is_exposed(each.key, each.value) else text for text, each in parts)
 
 
 def own_scores(values: Row, settings: Row | None = None) -> Row:

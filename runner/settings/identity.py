@@ -21,6 +21,7 @@ from distsgd.errors import as_typed
 from distsgd.runner.settings.config import RATES, TUNE, follows_rule
 from distsgd.runner.settings.corrections import OF_READING
 from distsgd.runner.settings.schema import Settings
+from distsgd.runner.settings.setting import Setting
 
 GROUPS = ("algorithm", "topology", "dataset", "sampling", "model", "problem", "optimizer", "schedule", "compression")
 NAMED = ("algorithm", "topology", "dataset", "model", "optimizer", "schedule", "sampling")
@@ -235,8 +236,7 @@ def _chosen_by_search(config: Settings) -> list[str]:
 
 def settings_in(variant: str) -> dict[str, str]:
     """Split a variant such as "K2=32, S=4" into {setting: value}."""
-    parts = (part.partition("=") for part in variant.split(", ") if part)
-    return {name: value for name, _, value in parts}
+    return {each.key: each.value for each in map(Setting.of, filter(None, variant.split(", ")))}
 
 
 def method(algorithm: str, variant: str) -> str:

@@ -18,6 +18,7 @@ from distsgd.runner.request.file_format import file_error
 from distsgd.runner.runs.finding import filter_runs
 from distsgd.runner.runs.metrics import METRICS, TO_A_TARGET, metric_of, why_missing
 from distsgd.runner.runs.run import Run
+from distsgd.runner.settings.setting import Setting
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -93,7 +94,7 @@ def check(study: Study) -> None:
         for condition in figure.get("where", []):
             if "=" not in condition:
                 raise file_error(study.name, f"figures: where: {condition}: must be key=value, such as nodes=4")
-            check_names("figures: where", [condition.partition("=")[0]], frames.SETTINGS)
+            check_names("figures: where", [Setting.of(condition).key], frames.SETTINGS)
         try:
             figures.check_axes(figure.get("x"), figure.get("y"), recorded)
         except ValueError as error:
