@@ -41,8 +41,15 @@ def test_each_sample_is_dealt_once_in_a_pass_that_fits(rows, sizes, grain, turns
         assert len(part.samples) <= machine.batch_size if grain else part.samples == batches[part.batch]
 
 
-def with_times(*seconds):
-    return [Machine(rank, 1, 4, each, each) for rank, each in enumerate(seconds)]
+@QUICK
+@given(st.lists(COSTS, min_size=2, max_size=4), st.integers(2, 8))
+def test_no_part_of_a_batch_is_one_sample(costs, size):
+    dealt = Deal(tuple(with_times(*costs, room=8)), Step(1, 8, grain=1)).parts([[*range(size)]], 0)
+    assert min(len(part.samples) for [own] in dealt.values() for part in own) > 1
+
+
+def with_times(*seconds, room=4):
+    return [Machine(rank, 1, room, each, each) for rank, each in enumerate(seconds)]
 
 
 def test_batches_are_cut_only_where_that_pays():

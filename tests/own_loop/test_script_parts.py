@@ -105,7 +105,7 @@ def test_machines_draw_their_own_numbers_after_any_seed_and_the_same_ones_outsid
                 torch.manual_seed(4)
             randomness.separate(step)
             numbers.append(torch.rand(1 + rank)[0].item())
-        randomness.unite(3)
+        randomness.unite(3, {})
         return numbers, torch.rand(()).item()
 
     own, common = zip(*map(drawn, range(3)), strict=True)

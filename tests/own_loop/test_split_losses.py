@@ -49,7 +49,7 @@ def proven(model, loss_of, data, collate=default_collate, size=6, is_free=True):
         for _, batch in proof.coming():
             proof.begin_pass()
             loss = loss_of(batch)
-            proof.backward(partial(lambda loss, factor: (loss * factor).backward(), loss), loss)
+            proof.backward(partial(lambda loss, factor: (loss * factor).backward(), loss), loss, {})
         assert all(map(torch.equal, before, split.weights_and_buffers))
         assert not any(each.grad is not None and each.grad.any() for each in model.parameters())
         split.parameters[0].data.add_(0.1)
