@@ -12,7 +12,7 @@ from distsgd.runner.configuration.slurm_settings import processes_per_task, shap
 from distsgd.runner.launchers import failures
 from distsgd.runner.launchers.failures import Failure
 from distsgd.runner.launchers.queue import expand_ranges
-from distsgd.runner.launchers.slurm_task import not_again, place
+from distsgd.runner.launchers.slurm_task import not_again, rank_at
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
@@ -30,6 +30,7 @@ TASKS = re.compile(r"^srun: error: (\S+): tasks? ([\d,-]+): (.+)$", re.MULTILINE
 EXIT_CODE = re.compile(r"Exited with exit code (\d+)")
 SIGNALS = {"Killed": "was killed by SIGKILL", "Segmentation fault": "died of a segmentation fault (SIGSEGV)"}
 OUT_OF_MEMORY = re.compile(r"(?<!--)oom[-_ ]kill|OOM Killed|[Ee]xceeded (job |virtual )?memory limit|Out Of Memory")
+KILLED_ON_NODE = re.compile("exceeded memory limit|oom[-_ ]kill|OOM Killed")
 NODE_FAILURE = re.compile(r"DUE TO NODE FAILURE|UNCORRECTABLE MEMORY ERROR|Node failure on (\S+)")
 LOST_NODE = re.compile(r"^srun: error: Node failure on .*$", re.MULTILINE)
 CANCELLED = r"\*\*\* {} \S+ ON \S+ CANCELLED AT \S+( DUE to SIGNAL [^*]+)? \*\*\*"  # SLURM 25.05 added the signal
@@ -163,7 +164,7 @@ def rank_of(task: int, config: Config | None) -> int | None:
     """Return the rank of one of srun's tasks, or None if the task is idle or its rank is unknown."""
     if config is None or config.get("launcher", {}).get("independent"):  # then every job has only task 0
         return None
-    return place(config, *divmod(task, shape(config)[1])).rank if processes_per_task(config) == 1 else None
+    return rank_at(config, *divmod(task, shape(config)[1])) if processes_per_task(config) == 1 else None
 
 
 def _failed_before_clean_up(outputs: dict[int, str]) -> list[tuple[str, str, str]]:
@@ -210,14 +211,10 @@ def _out_of_memory(run: RunFolder, outputs: dict[int, str], text: str) -> Failur
     sizes = re.search(r"exceeded memory limit \((\d+) > (\d+)\)", text)
     used = f": {int(sizes[1]) / 1e6:,.0f} MB used, {int(sizes[2]) / 1e6:,.0f} MB allowed" if sizes else ""
     for task, output in outputs.items():  # each node's slurmstepd writes to the file of the node's first task
-        if (
-            config
-            and rank_of(0, config) is not None
-            and re.search("exceeded memory limit|oom[-_ ]kill|OOM Killed", output)
-        ):
+        if config and KILLED_ON_NODE.search(output) and rank_of(0, config) is not None:
             _, per_node = shape(config)
-            places = [place(config, task // per_node, local) for local in range(per_node)]
-            if ranks := [each.rank for each in places if each.rank is not None]:
+            on_node = (rank_at(config, task // per_node, local) for local in range(per_node))
+            if ranks := [each for each in on_node if each is not None]:
                 who = f"rank {ranks[0]}" if len(ranks) == 1 else f"one of the ranks {ranks[0]} to {ranks[-1]}"
                 return Failure(f"{who} ran out of memory{used}", ranks[0])
     return Failure(f"the job ran out of memory{used}; ask for more with launcher.mem")

@@ -8,13 +8,16 @@ import signal
 import sys
 import threading
 import traceback
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from multiprocessing import forkserver, resource_tracker, util
 from pathlib import Path
+from typing import Any
 
 import distsgd
+from distsgd.runner.emulation.switch import Hosts
 from distsgd.runner.machine.memory import kept_until_exit
+from distsgd.runner.runs.folder import RunFolder
 
 HOME = Path(distsgd.__file__).parents[1]
 PRELOADED = ("distsgd.runner.launchers.quiet_start", "distsgd.runner.launchers.preload")
@@ -40,6 +43,24 @@ def start(libraries: Sequence[str]) -> None:
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
         undo.callback(signal.pthread_sigmask, signal.SIG_SETMASK, mask)
         forkserver.ensure_running()
+
+
+def run_rank(folders: Sequence[str], variables: Mapping[str, str], hosts: Hosts | None = None, **options: Any) -> bool:
+    """Run one rank in a child of the server, with `main_rank`'s options. Return whether a signal has halted it.
+
+    With emulated hosts, the process first moves onto its host.
+    """
+    os.environ.update(variables)
+    rank = int(os.environ["RANK"])
+    try:
+        accept_ctrl_c()
+        if hosts is not None:
+            hosts.enter(rank)
+        from distsgd.runner.launchers.process import main_rank
+    except Exception as error:  # the rank has no log yet
+        RunFolder(Path(folders[0])).write_error(rank, f"{type(error).__name__}: {error}", traceback.format_exc())
+        raise
+    return main_rank(*folders, **options) is not None
 
 
 def accept_ctrl_c() -> None:

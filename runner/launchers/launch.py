@@ -2,7 +2,7 @@
 
 import contextlib
 import signal
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from dataclasses import replace
 from functools import partial
@@ -17,7 +17,7 @@ from distsgd.runner.errors import InterruptedRunError, RunFailedError, StackErro
 from distsgd.runner.launchers import local, slurm
 from distsgd.runner.launchers.failures import NO_SUMMARY
 from distsgd.runner.launchers.machines import Machines, Part, is_uncollected, own_folder
-from distsgd.runner.launchers.planned_runs import LaunchedRun, beginning, finished_before, headings, open_folder, say
+from distsgd.runner.launchers.planned_runs import LaunchedRun, beginning, finished_before, open_folder, say
 from distsgd.runner.launchers.progress import View, bars, count, shown
 from distsgd.runner.launchers.stack_jobs import StackJobs
 from distsgd.runner.launchers.virtual import SideBySide
@@ -25,16 +25,14 @@ from distsgd.runner.machine import locks
 from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.runs import checkpoints, permissions, saved_model, tracking
 from distsgd.runner.runs.files import Row, unwritable
-from distsgd.runner.runs.folder import RunFolder, run_folder
+from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import own_ranks
 from distsgd.runner.runs.metrics import EVALUATED, duration, late_share, score_key, score_written
 from distsgd.runner.runs.run import ACTIVE
 from distsgd.runner.runs.siblings import Siblings
 from distsgd.runner.runs.throughput import speed_so_far, speed_written
 from distsgd.runner.settings.config import freeze
-from distsgd.runner.settings.schema import Config
 
-Launch = Callable[[Path, Config], None]  # trains the run in a folder to its end; see `local.launch`
 Attempt = Generator[LaunchedRun]  # see `Sweep._run`
 
 
@@ -44,14 +42,13 @@ def run_all(cells: list[PlannedRun], console: Console, is_brief: bool = False) -
     Return the exit status: 0, 1 if a run failed, or 128 plus the number of a signal (Ctrl-C: 130).
     With `is_brief`, one bar stands for all runs on this machine, and only an unusual run gets a line.
     """
-    jobs, here = _by_launcher(cells)
-    jobs, refused_jobs = _writable(jobs, console, slurm.SUBMISSIONS)
-    here, refused_here = _writable(here, console)
-    sweep = Sweep(here, console, bars(console, len(here)), is_brief and len(here) > 1)
+    jobs, refused_jobs = _writable([run for run in cells if run.config.launcher.on_slurm], console, slurm.SUBMISSIONS)
+    here, refused_here = _writable([run for run in cells if not run.config.launcher.on_slurm], console)
+    sweep = Sweep(console, bars(console, len(here)), is_brief and len(here) > 1)
     submitted = slurm.submit(jobs, console) if jobs else 0
     if here:
         local.warm_up(config for config, _ in here)
-        sweep.run_here()
+        sweep.run_here(LaunchedRun.from_cells(here))
     return max(refused_jobs, refused_here, submitted, sweep.exit_status)
 
 
@@ -62,8 +59,7 @@ def dry_run(cells: list[PlannedRun], console: Console) -> int:
         size = f"launcher {run.config.launcher.kind}, {processes} process{'es' if processes > 1 else ''}"
         details = freeze(run.config) if len(cells) == 1 else f"run-experiment {run.settings.without('dry_run')}\n"
         say(console, f"# {run.heading}: {size}, {run.files.status() or 'new'}  {run.folder}\n{details}")
-    jobs, _ = _by_launcher(cells)
-    return slurm.dry_run(jobs, console)
+    return slurm.dry_run([run for run in cells if run.config.launcher.on_slurm], console)
 
 
 def _writable(cells: list[PlannedRun], console: Console, *also: str) -> tuple[list[PlannedRun], int]:
@@ -82,15 +78,6 @@ def _writable(cells: list[PlannedRun], console: Console, *also: str) -> tuple[li
             say(console, f"{run.heading}: not started: {refusal}", style="red")
             exit_status = 1
     return permitted, exit_status
-
-
-def _by_launcher(cells: list[PlannedRun]) -> tuple[list[PlannedRun], list[PlannedRun]]:
-    """Return the runs that go to SLURM, and those that run on this machine."""
-    jobs: list[PlannedRun] = []
-    here: list[PlannedRun] = []
-    for cell in cells:
-        (jobs if cell.config.launcher.on_slurm else here).append(cell)
-    return jobs, here
 
 
 @contextlib.contextmanager
@@ -114,45 +101,38 @@ def raising_on_signals() -> Iterator[None]:
 class Sweep:
     """Runs the configurations of one command on this machine, and keeps the command's exit status."""
 
-    def __init__(
-        self, cells: Sequence[PlannedRun], console: Console, progress: Progress, is_brief: bool = False
-    ) -> None:
-        self.cells, self.console, self.progress = cells, console, progress
-        self.is_brief = is_brief
-        self._headings = iter(headings(cells))
+    def __init__(self, console: Console, progress: Progress, is_brief: bool) -> None:
+        self.console, self.progress, self.is_brief = console, progress, is_brief
         self.over = self.exit_status = 0  # `over` counts the runs that have ended
         self.reported_signal = False
         self.siblings = Siblings()
 
-    def run_here(self) -> None:
+    def run_here(self, runs: list[LaunchedRun]) -> None:
         """Start real runs one at a time, and consecutive simulations in stacks."""
         with self.progress, raising_on_signals():
             try:
-                for simulated, group in groupby(self.cells, lambda cell: cell.config.launcher.simulated):
+                for simulated, group in groupby(runs, lambda run: run.config.launcher.simulated):
                     (self.run_together if simulated else self.run_in_turn)(list(group))
             except InterruptedRunError as error:
                 self.exit_status = 128 + error.number
                 if not self.reported_signal:
                     say(self.console, f"{error} between two runs; the same command runs the rest")
 
-    def _plan(self, cells: list[PlannedRun]) -> list[LaunchedRun]:
-        return [LaunchedRun(each, typed, next(self._headings), run_folder(each)) for each, typed in cells]
-
-    def run_in_turn(self, cells: list[PlannedRun]) -> None:
-        for place, group in groupby(self._plan(cells), lambda run: run.config.launcher.rendezvous):
+    def run_in_turn(self, every: list[LaunchedRun]) -> None:
+        for place, group in groupby(every, lambda run: run.config.launcher.rendezvous):
             with contextlib.closing(Machines(runs := [*group], partial(say, self.console))) as machines:
                 for run in runs:
-                    _resume(self._run(run, machines if place else local.launch))
+                    _resume(self._run(run, machines if place else None))
 
-    def run_together(self, cells: list[PlannedRun]) -> None:
+    def run_together(self, every: list[LaunchedRun]) -> None:
         """Simulate `launcher.at_once` stacks at a time, and divide the cores among them."""
         from distsgd.runner.stacks.engines import stacks_of
 
-        first = cells[0].config
+        first = every[0].config
         at_once = first.launcher.jobs or first.launcher.at_once or (1 if first.device == "cuda" else cores())
         done: list[LaunchedRun] = []
         runs: list[LaunchedRun] = []
-        for run in self._plan(cells):
+        for run in every:
             (done if run.done else runs).append(run)
         stacks = [[runs[index] for index in stack] for stack in stacks_of([run.config for run in runs], at_once)]
         at_once = min(at_once, max(len(stacks), 1))
@@ -186,7 +166,7 @@ class Sweep:
 
         try:
             for run in stack:
-                if next(attempt := self._run(run, None), None):
+                if next(attempt := self._run(run), None):
                     paused[run.folder] = attempt
             is_shared = len(paused) > 1
             try:
@@ -207,10 +187,10 @@ class Sweep:
                 return [run for run in stack if run.folder in paused]
         return []
 
-    def _run(self, run: LaunchedRun, launch: Launch | Machines | None) -> Attempt:
-        """Run one configuration and print its result. Without `launch`, pause while the caller trains the run."""
+    def _run(self, run: LaunchedRun, machines: Machines | None = None) -> Attempt:
+        """Run one configuration and print its result. For a simulated run, pause while the caller trains it."""
         try:
-            result = yield from self._run_or_skip(run, launch)
+            result = yield from self._run_or_skip(run, machines)
             has_remarks = ";" in result
             if not self.is_brief or has_remarks or run.files.status() != "finished":
                 run.report(self.console, result)
@@ -227,29 +207,29 @@ class Sweep:
         self.over += 1
         count(self.progress, self.over)
 
-    def _run_or_skip(self, run: LaunchedRun, launch: Launch | Machines | None) -> Generator[LaunchedRun, None, str]:
+    def _run_or_skip(self, run: LaunchedRun, machines: Machines | None) -> Generator[LaunchedRun, None, str]:
         """Train a run unless it is finished or running. Return the result in a few words."""
-        if isinstance(launch, Machines) and run.config.launcher.node_rank:  # node 0 owns the folder and its lock
-            return self._take_part(run, launch)
+        if machines and run.config.launcher.node_rank:  # node 0 owns the folder and its lock
+            return self._take_part(run, machines)
         with locks.lock(run.folder) as acquired:
             if not acquired:
                 return "is running in another process, skipped"
-            if run.done and not (isinstance(launch, Machines) and is_uncollected(run)):
+            if run.done and not (machines and is_uncollected(run)):
                 copied = "".join(f"; copied to {name}" for name in tracking.catch_up(run.config, run.folder))
                 return _with_remarks(finished_before(run.folder, run.config) + copied, run)
             run.report_damage(self.console)
-            if isinstance(launch, Machines):
-                part = Part(launch, run)
+            if machines:
+                part = Part(machines, run)
                 with _recording_failure(run.files):
                     part.meet()
                 with self._training(run, part.keeps_folder):
                     part.launch(run.folder, run.config)
             else:
                 with self._training(run):
-                    if launch:
-                        launch(run.folder, run.config)
-                    else:
+                    if run.config.launcher.simulated:
                         yield run
+                    else:
+                        local.launch(run.folder, run.config)
             return _with_remarks(outcome(run.files.summary() or {}), run)
 
     def _take_part(self, run: LaunchedRun, machines: Machines) -> str:

@@ -2,9 +2,7 @@
 
 import contextlib
 import logging
-import os
 import signal
-import traceback
 from collections.abc import Iterable, Iterator
 from multiprocessing import active_children, util
 from pathlib import Path
@@ -13,7 +11,7 @@ from typing import Any
 
 from distsgd.core.network.sockets import Address
 from distsgd.core.open_files import allow_many
-from distsgd.runner.emulation.switch import Hosts, hosts_of
+from distsgd.runner.emulation.switch import hosts_of
 from distsgd.runner.errors import InterruptedRunError, RunFailedError
 from distsgd.runner.launchers import fork_server
 from distsgd.runner.launchers.failures import error_of, first_failure
@@ -75,7 +73,7 @@ def launch_ranks(folder: Path, config: Config, store: Address | str | None = Non
                 start_method="forkserver",
                 **_machines(config, str(address)),
             )
-            elastic_launch(settings, main_rank_on_host)(str(folder.resolve()), hosts)
+            elastic_launch(settings, fork_server.run_rank)([str(folder.resolve())], {}, hosts)
     except ChildFailedError as error:
         if any(failure.exitcode == -signal.SIGINT for failure in error.failures.values()):
             raise InterruptedRunError(signal.SIGINT) from error
@@ -117,20 +115,6 @@ def launch_workers(folder: Path, config: Config, **more: Any) -> None:
     with hosts_of(config) if config.launcher.emulated else contextlib.nullcontext() as hosts:
         if not supervise(folder, range(first, first + count), hosts, **more):
             raise InterruptedRunError(signal.SIGUSR2)
-
-
-def main_rank_on_host(folder: str, hosts: Hosts | None) -> None:
-    """Run one rank in a child of the fork server. With emulated hosts, the process first moves onto its host."""
-    rank = int(os.environ["RANK"])
-    try:
-        fork_server.accept_ctrl_c()
-        if hosts is not None:
-            hosts.enter(rank)
-        from distsgd.runner.launchers.process import main_rank
-    except Exception as error:  # the rank has no log yet
-        RunFolder(Path(folder)).write_error(rank, f"{type(error).__name__}: {error}", traceback.format_exc())
-        raise
-    main_rank(folder)
 
 
 def _machines(config: Config, store: str) -> dict[str, Any]:

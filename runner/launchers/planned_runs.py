@@ -1,5 +1,6 @@
 """The runs of a command before they start: their titles on the terminal, and their folders."""
 
+import os
 import platform
 import shlex
 import shutil
@@ -42,8 +43,10 @@ class LaunchedRun:
 
     @classmethod
     def from_cells(cls, cells: Sequence[PlannedRun], numbered: bool = True) -> list[Self]:
-        named = zip(cells, headings(cells) if numbered else titles(cells), strict=True)
-        return [cls(config, typed, name, run_folder(config)) for (config, typed), name in named]
+        names = titles(cells)
+        if numbered and len(cells) > 1:
+            names = [f"[{at}/{len(cells)}] {name}" for at, name in enumerate(names, 1)]
+        return [cls(each, typed, name, run_folder(each)) for (each, typed), name in zip(cells, names, strict=True)]
 
     @property
     def files(self) -> RunFolder:
@@ -77,11 +80,6 @@ def titles(cells: Sequence[PlannedRun]) -> list[str]:
         common.setdefault(name.rpartition(" ")[0], {*words}).intersection_update(words)
     own = [(name, [word for word in words if word not in common[name.rpartition(" ")[0]]]) for name, words in runs]
     return [f"{name}, {' '.join(words)}" if words else name for name, words in own]
-
-
-def headings(cells: Sequence[PlannedRun]) -> list[str]:
-    """Return the titles, numbered if there are several."""
-    return [f"[{at}/{len(cells)}] {name}" if len(cells) > 1 else name for at, name in enumerate(titles(cells), 1)]
 
 
 def say(console: Console, line: str, style: str | None = None) -> None:
@@ -157,12 +155,20 @@ def open_folder(
 
 def environment(config: Config) -> Row:
     """Return the content of environment.json: the machine, versions, the command and the commit."""
-    from distsgd.runner.launchers.process import describe_machine
+    import torch
 
-    machine, (commit, dirty) = {**describe_machine()}, version.commit()
-    packages = _installed_packages()
-    machine |= {"torchvision": packages.get("torchvision"), "packages": packages}
-    machine["variables"] = run_variables.asked(config)
+    packages, (commit, dirty) = _installed_packages(), version.commit()
+    machine: Row = {
+        "python": platform.python_version(),
+        "torch": torch.__version__,
+        "cuda": torch.version.cuda,
+        "gpus": [torch.cuda.get_device_name(i) for i in range(torch.cuda.device_count())],
+        "cpus": os.cpu_count(),
+        "platform": platform.platform(),
+        "torchvision": packages.get("torchvision"),
+        "packages": packages,
+        "variables": run_variables.asked(config),
+    }
     command = {"host": platform.node(), "command": shlex.join(sys.argv), "working_folder": str(Path.cwd())}
     return machine | command | {"distsgd": version.VERSION, "commit": commit, "dirty": dirty}
 

@@ -13,7 +13,6 @@ import traceback
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import torch
 
@@ -172,15 +171,3 @@ def _device(config: Config) -> torch.device:
         raise RunFailedError(f"device=cuda: on {platform.node()}, {'; '.join(unusable)}")
     torch.cuda.set_device(device)
     return device
-
-
-def describe_machine() -> dict[str, Any]:
-    """Return the versions and hardware that can affect results, for environment.json."""
-    return {
-        "python": platform.python_version(),
-        "torch": torch.__version__,
-        "cuda": torch.version.cuda,
-        "gpus": [torch.cuda.get_device_name(i) for i in range(torch.cuda.device_count())],
-        "cpus": os.cpu_count(),
-        "platform": platform.platform(),
-    }

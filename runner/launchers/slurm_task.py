@@ -10,7 +10,6 @@ import signal
 import sys
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass
 from pathlib import Path
 
 from distsgd.core.open_files import allow_many
@@ -28,19 +27,16 @@ FIRST_PORT, PORTS = 20_000, 12_000  # the ids of jobs on one node differ by much
 ATTEMPT = ".json"  # after the path in AGAIN: the file that describes the attempt for after_kill.py
 
 
-@dataclass(frozen=True)
-class Place:
-    rank: int | None  # training processes come first, node by node, then the servers; None for an idle task
-    local_rank: int
+def rank_at(config: Config, node: int, local: int) -> int | None:
+    """Return a task's rank from its SLURM_NODEID and SLURM_LOCALID, or None for an idle task.
 
-
-def place(config: Config, node: int, local: int) -> Place:
-    """Return a task's ranks from its SLURM_NODEID and SLURM_LOCALID. Servers run on node 0 or on an extra last node."""
+    Training processes come first, node by node. The servers follow, and run on node 0 or on an extra last node.
+    """
     if node < config.nodes and local < config.gpus_per_node:
-        return Place(node * config.gpus_per_node + local, local)
+        return node * config.gpus_per_node + local
     beside = config.server.placement == "beside_0"
     server_node, server = (0, local - config.gpus_per_node) if beside else (config.nodes, local)
-    return Place(config.ranks + server if node == server_node and 0 <= server < config.servers else None, local)
+    return config.ranks + server if node == server_node and 0 <= server < config.servers else None
 
 
 class SlurmTask:
@@ -66,11 +62,11 @@ class SlurmTask:
         config = run.config()
         # Watch before importing torch, which takes seconds: a signal may arrive as soon as the job starts.
         SIGNALS.watch(signal.Signals[f"SIG{config.launcher.get('signal', 'USR2')}"], signal.SIGTERM)
-        here = place(config, int(os.environ["SLURM_NODEID"]), int(os.environ["SLURM_LOCALID"]))
-        if here.rank is None:
+        local_rank = int(os.environ["SLURM_LOCALID"])
+        if (rank := rank_at(config, int(os.environ["SLURM_NODEID"]), local_rank)) is None:
             return
-        _join(run.path, config, here)
-        if here.rank == 0:
+        _join(run.path, config, rank, local_rank)
+        if rank == 0:
             run.write_state("running", **attempt())
             _describe_attempt(run.path)
 
@@ -78,8 +74,8 @@ class SlurmTask:
             from distsgd.runner.launchers.process import main_rank
 
         if (halted := main_rank(self.folder, stops=())) is not None:
-            _give_way(run.path, here.rank, halted, requeue=bool(config.launcher["requeue"]))
-        if here.rank == 0:
+            _give_way(run.path, rank, halted, requeue=bool(config.launcher["requeue"]))
+        if rank == 0:
             run.write_state("finished", **attempt())
 
 
@@ -130,13 +126,13 @@ def port(job: int) -> int:
     return FIRST_PORT + job % PORTS
 
 
-def _join(folder: Path, config: Config, here: Place) -> None:
+def _join(folder: Path, config: Config, rank: int, local_rank: int) -> None:
     """Set the environment variables from which torch reads this process's rank and the address of rank 0."""
     step = attempt() | {"step": os.environ.get("SLURM_STEP_ID")}
     if not os.environ.get("MASTER_ADDR"):  # the batch script has unset it, so it is there only if the user exports it
-        if here.rank == 0:  # with a topology plugin, rank 0 need not run on the first node of SLURM's list
+        if rank == 0:  # with a topology plugin, rank 0 need not run on the first node of SLURM's list
             rendezvous.publish_address(folder, step, [os.environ.get("SLURMD_NODENAME", ""), platform.node()])
         os.environ["MASTER_ADDR"] = rendezvous.wait_for_address(folder, step, config)
     os.environ.setdefault("MASTER_PORT", str(port(int(os.environ["SLURM_JOB_ID"]))))
-    os.environ["RANK"], os.environ["WORLD_SIZE"] = str(here.rank), str(config.processes)
-    os.environ["LOCAL_RANK"], os.environ["LOCAL_WORLD_SIZE"] = str(here.local_rank), str(config.gpus_per_node)
+    os.environ["RANK"], os.environ["WORLD_SIZE"] = str(rank), str(config.processes)
+    os.environ["LOCAL_RANK"], os.environ["LOCAL_WORLD_SIZE"] = str(local_rank), str(config.gpus_per_node)

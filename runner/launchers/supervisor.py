@@ -39,7 +39,7 @@ class Processes:
     def start(self, ranks: range, first_gpu: int, hosts: Hosts | None, stops: Sequence[int]) -> None:
         store = {"DISTSGD_WORKER_STORE": f"{self.scratch.name}/store"} if len(ranks) > 1 else {}
         for gpu, rank in enumerate(ranks, first_gpu):
-            arguments = str(self.run.path), rank, {"RANK": str(rank), "LOCAL_RANK": str(gpu), **store}, hosts, stops
+            arguments = str(self.run.path), {"RANK": str(rank), "LOCAL_RANK": str(gpu), **store}, hosts, stops
             process = multiprocessing.get_context("forkserver").Process(target=_worker, args=arguments)
             process.start()
             self.by_rank[rank] = process
@@ -157,12 +157,6 @@ def given_up(worker: int, error: Exception) -> str:
     return f"WORKER {worker} IS GIVEN UP, because it keeps failing. The others train on without it.\n{error}"
 
 
-def _worker(folder: str, rank: int, variables: dict[str, str], hosts: Hosts | None, stops: Sequence[int]) -> None:
-    fork_server.accept_ctrl_c()
-    os.environ.update(variables)
-    if hosts is not None:
-        hosts.enter(rank)
-    from distsgd.runner.launchers.process import main_rank
-
-    if main_rank(folder, stops=stops) is not None:
+def _worker(folder: str, variables: dict[str, str], hosts: Hosts | None, stops: Sequence[int]) -> None:
+    if fork_server.run_rank([folder], variables, hosts, stops=stops):
         os._exit(HALTED)

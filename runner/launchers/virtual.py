@@ -1,6 +1,5 @@
 """Runs simulations in parallel. Each stack of runs is one child of the fork server."""
 
-import os
 import signal
 import threading
 from collections.abc import Callable, Sequence
@@ -10,7 +9,7 @@ from pathlib import Path
 
 from distsgd.runner.errors import InterruptedRunError, StackError
 from distsgd.runner.launchers.failures import NO_SUMMARY, Failure, error_of, first_failure
-from distsgd.runner.launchers.fork_server import accept_ctrl_c
+from distsgd.runner.launchers.fork_server import run_rank
 from distsgd.runner.launchers.progress import POLL_S
 from distsgd.runner.runs.folder import RunFolder
 
@@ -42,7 +41,7 @@ class SideBySide:
             raise StackError(f"a stack of {len(runs)} runs ended early ({failure.text.splitlines()[0]})")
 
     def _exit_status(self, folders: list[str], meanwhile: Callable[[], object]) -> int:
-        process = ForkServerProcess(target=_only_rank, args=folders)
+        process = ForkServerProcess(target=run_rank, args=(folders, {"RANK": "0", "LOCAL_RANK": "0"}))
         with self._lock:
             self._check_signal()
             process.start()
@@ -69,11 +68,3 @@ class SideBySide:
             self._signal = number
             for process in self._running:
                 process.terminate()
-
-
-def _only_rank(*folders: str) -> None:
-    accept_ctrl_c()
-    os.environ |= {"RANK": "0", "LOCAL_RANK": "0"}  # as elastic launch would set them
-    from distsgd.runner.launchers.process import main_rank
-
-    main_rank(*folders)

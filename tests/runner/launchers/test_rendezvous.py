@@ -53,7 +53,7 @@ def task(folder: Path, rank: int, host: str, timeout_s: int = 0, **slurm: str) -
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(os, "environ", variables)
         on_machine(patch, [f"10.0.0.{host[1]}"])
-        slurm_task._join(folder, config(timeout_s=timeout_s), slurm_task.Place(rank, 0))
+        slurm_task._join(folder, config(timeout_s=timeout_s), rank, 0)
     assert (variables["RANK"], variables["WORLD_SIZE"]) == (str(rank), "3")
     return f"{variables['MASTER_ADDR']}:{variables['MASTER_PORT']}"
 

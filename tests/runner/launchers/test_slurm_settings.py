@@ -17,7 +17,7 @@ from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.configuration.slurm_settings import Settings, minutes, parameters, shape
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.launchers import sbatch, slurm
-from distsgd.runner.launchers.slurm_task import place, port
+from distsgd.runner.launchers.slurm_task import port, rank_at
 from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.request import Request
@@ -271,12 +271,11 @@ def test_cores_are_those_of_threads_and_loaders_and_srun_is_told_too() -> None:
 def test_each_process_is_the_part_of_one_task(nodes: int, gpus: int, shards: int, placement: str) -> None:
     config = Config({"nodes": nodes, "gpus_per_node": gpus, "servers": shards, "server": {"placement": placement}})
     of_job, per_node = shape(config)
-    parts = [(node, place(config, node, local)) for node in range(of_job) for local in range(per_node)]
-    ranks = [part.rank for _, part in parts if part.rank is not None]
-    assert sorted(ranks) == list(range(config.processes))
-    training = [(node, part) for node, part in parts if part.rank is not None and part.rank < nodes * gpus]
-    assert all(part.rank == node * gpus + part.local_rank for node, part in training)
-    beside = [node for node, part in parts if part.rank is not None and part.rank >= nodes * gpus]
+    tasks = [(node, local) for node in range(of_job) for local in range(per_node)]
+    parts = [(node, local, rank) for node, local in tasks if (rank := rank_at(config, node, local)) is not None]
+    assert sorted(rank for _, _, rank in parts) == list(range(config.processes))
+    assert all(rank == node * gpus + local for node, local, rank in parts if rank < nodes * gpus)
+    beside = [node for node, _, rank in parts if rank >= nodes * gpus]
     assert set(beside) <= {0 if placement == "beside_0" else nodes}
 
 

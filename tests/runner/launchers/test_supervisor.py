@@ -23,7 +23,7 @@ class Process:
     sentinel = None
 
     def __init__(self, machine, args):
-        self.machine, self.rank, self.variables = machine, args[1], args[2]
+        self.machine, self.rank, self.variables = machine, int(args[1]["RANK"]), args[1]
         self.exitcode, self.signals = None, []
 
     def start(self):
