@@ -8,12 +8,6 @@ from torch import Tensor
 
 INSTALL = "pip install --force-reinstall torch torchvision --index-url https://download.pytorch.org/whl/cu"
 OLDER_BUILD = f"{INSTALL}126"
-# An older torch lacks its own tables of these two. A compute capability of 8.7 is written as 87.
-JETSONS = {53, 62, 72, 87, 101}
-BUILDS = {
-    "12.6": {"x86_64": {50, 60, 70, 75, 80, 86, 90}, "aarch64": {80, 90}},
-    "13.0": {"x86_64": {75, 80, 86, 90, 100, 120}, "aarch64": {80, 90, 100, 110, 120}},
-}
 
 
 def without_kernels(gpu: int) -> tuple[str, str] | None:
@@ -24,7 +18,7 @@ def without_kernels(gpu: int) -> tuple[str, str] | None:
     if not (kernels := re.findall(r"\b(sm|compute)_(\d+)(a?)", names)):
         return None
     major, minor = torch.cuda.get_device_capability(gpu)
-    has = 10 * major + minor
+    has = 10 * major + minor  # as in torch's tables
     for kind, number, only in kernels:
         # The driver compiles `compute` code for all later GPUs.
         fits = has >= int(number) if kind == "compute" else _runs(int(number), has, torch.version.cuda)
@@ -32,21 +26,17 @@ def without_kernels(gpu: int) -> tuple[str, str] | None:
             return None
     problem = f"{_problem(gpu)} (compute capability {major}.{minor})"
     host = "aarch64" if platform.machine() == "aarch64" else "x86_64"
-    for cuda, built in getattr(torch.cuda, "PYTORCH_RELEASES_CODE_CC", BUILDS).items():
-        for_host = built.get(host, ()) if isinstance(built, dict) else built  # at first the table had no hosts
-        if any(_runs(made_for, has, cuda) for made_for in for_host):
+    for cuda, by_host in torch.cuda.PYTORCH_RELEASES_CODE_CC.items():
+        if any(_runs(made_for, has, cuda) for made_for in by_host.get(host, ())):
             return problem, f"install the build for CUDA {cuda}: {INSTALL}{cuda.replace('.', '')}"
     return problem, "no published build of it has any; use other GPUs, a torch that is built for these, or device=cpu"
 
 
 def _runs(made_for: int, has: int, cuda: str | None) -> bool:
     """A binary runs on later GPUs of its generation, but on Jetsons only since CUDA 13.2."""
-    table = getattr(torch.cuda, "DEVICE_REQUIREMENT", {})
-    if cuda and tuple(map(int, cuda.split("."))) >= (13, 2):
-        table = getattr(torch.cuda, "DEVICE_REQUIREMENT_POST_JETSON_SBSA_UNIFICATION", table)
-    if made_for in table:
-        return has in table[made_for]
-    return has == made_for or (has > made_for and has // 10 == made_for // 10 and not {has, made_for} & JETSONS)
+    is_unified = cuda and tuple(map(int, cuda.split("."))) >= (13, 2)
+    table = torch.cuda.DEVICE_REQUIREMENT_POST_JETSON_SBSA_UNIFICATION if is_unified else torch.cuda.DEVICE_REQUIREMENT
+    return has in table.get(made_for, range(made_for, made_for // 10 * 10 + 10))
 
 
 def _without_amd_kernels(gpu: int, names: str) -> tuple[str, str] | None:
