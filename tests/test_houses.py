@@ -58,10 +58,9 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "plan": "machine data runs report configuration request",
     "stacked_model": "",
     "runtimes": "data runs",
-    "runtimes.elastic": "",
-    "runtimes.real": "cluster runtimes runtimes.elastic",
+    "runtimes.real": "data cluster runtimes",
     "runtimes.virtual": "cluster runtimes",
-    "runtimes.stacked": "data runtimes",
+    "runtimes.stacked": "data stacked_model runtimes",
     "training": "machine data runs cluster emulation configuration stacked_model runtimes runtimes.real "
     "runtimes.virtual",
     "stacks": "data runs cluster configuration stacked_model runtimes runtimes.virtual runtimes.stacked training",

@@ -1,13 +1,10 @@
-"""After a signal, stops all processes of a run at the same step."""
+"""Receives the signals after which a run stops. `core.real.last_step` finds a step at which all its processes can."""
 
 import os
 import select
 import signal
 import threading
-from collections.abc import Callable
-from typing import Any
 
-from distsgd.core.real.last_step import LastStep
 from distsgd.core.suspension import BEAT_S, SUSPENSIONS
 
 
@@ -50,10 +47,3 @@ class Signals:
 
 
 SIGNALS = Signals()
-
-
-class Halt(LastStep):
-    """The agreement on the last step after a signal to this process."""
-
-    def __init__(self, store: Any, rank: int, size: int, draw: Callable[[], int], signals: Signals = SIGNALS) -> None:
-        super().__init__(store, rank, size, draw, signals)

@@ -22,7 +22,7 @@ from distsgd.core.member import Buffers
 from distsgd.core.stand_in import STAND_IN
 from distsgd.core.torch_shortcuts import get_buffer, keep_shared, set_buffer
 from distsgd.core.vectors import as_it_is
-from distsgd.runner.data.dataset import Batches, together
+from distsgd.runner.data.dataset import Batch, Batches, together
 from distsgd.runner.problems.problem import Problem
 
 Gradients = tuple[Sequence[Tensor], Sequence[Vector]]  # a loss () and a gradient (d,) for each GPU of a worker
@@ -50,9 +50,6 @@ class Source:
 
     def set_buffers(self, ranks: Sequence[int], buffers: list[Buffers]) -> None:
         """Give these ranks copies of the buffers."""
-
-    def close(self) -> None:
-        """Stop any threads."""
 
 
 UNKNOWN_LAYERS = [Layer(f"layer {place}", (100,), slice(100 * place, 100 * place + 100)) for place in range(100)]
@@ -101,24 +98,26 @@ class Replicas:
             return [function(item) for item in items]
         return list(self.pool.map(function, items))
 
-    def mine(self) -> Problem:
-        """Return the calling thread's copy of the problem."""
+    def holding(self, buffers: Buffers) -> Problem:
+        """Return the calling thread's copy of the problem, with these tensors as its buffers."""
         if not hasattr(self._local, "problem"):
             with self._lock:
                 self._local.problem = own = copy.deepcopy(self.problem)
             modules = dict(own.model.named_modules())
             paths = {name: name.rpartition(".") for name, _ in own.model.named_buffers()}
             self._local.places = [(name, modules[path], leaf) for name, (path, _, leaf) in paths.items()]
-        problem: Problem = self._local.problem
-        return problem
-
-    def holding(self, buffers: Buffers) -> Problem:
-        """Return the calling thread's copy of the problem, with these tensors as its buffers."""
-        problem = self.mine()
         for name, module, leaf in self._local.places:
             if name in buffers:
                 set_buffer(module, leaf, buffers[name])
+        problem: Problem = self._local.problem
         return problem
+
+    def gradient(self, rank: int, x: Vector, batch: Batch, key: tuple[int, ...]) -> tuple[Tensor, Vector]:
+        """Return a rank's loss and gradient, bit for bit as a real process does. `key` seeds the dropout masks."""
+        buffers = self.buffers[rank] if self.buffers else {}
+        result = self.holding(buffers).gradient(x, batch, key)
+        self.take_back(buffers)
+        return result
 
     def take_back(self, buffers: Buffers) -> None:
         """Update `buffers` after a pass, because the network may have replaced them with new tensors."""
@@ -142,7 +141,7 @@ class _Job:
     rank: int
     batches: Batches
     draw: int
-    key: tuple[int, ...]  # seeds the dropout masks
+    key: tuple[int, ...]
     done: tuple[Tensor, Vector] | None = None
 
 
@@ -197,14 +196,8 @@ class Pool(Source):
             self.replicas.map(self._drain, [queue] * threads)
 
     def _drain(self, queue: deque[_Job | None]) -> None:
-        """Compute gradients one by one, bit for bit as a real process does."""
         while job := queue.popleft():
-            buffers = self.replicas.buffers[job.rank] if self.replicas.buffers else {}
-            job.done = self.replicas.holding(buffers).gradient(job.x, job.batches(job.draw), job.key)
-            self.replicas.take_back(buffers)
-
-    def close(self) -> None:
-        self.replicas.close()
+            job.done = self.replicas.gradient(job.rank, job.x, job.batches(job.draw), job.key)
 
 
 class Batched(Pool):

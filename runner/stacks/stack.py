@@ -1,7 +1,6 @@
 """Takes a stack from its first step to its summaries. The clocks lead, and the training goes as far as they need."""
 
 import json
-import logging
 import shutil
 import time
 from collections.abc import Sequence
@@ -9,7 +8,6 @@ from contextlib import ExitStack, closing
 from typing import Any
 
 from distsgd.runner.cluster import make
-from distsgd.runner.errors import UnwritableError
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.settings.identity import VIRTUAL_GROUPS
 from distsgd.runner.settings.schema import Config
@@ -18,9 +16,9 @@ from distsgd.runner.stacks.course import Course
 from distsgd.runner.stacks.records import Record, Timeline
 from distsgd.runner.stacks.training import Training
 from distsgd.runner.training.by_time import Timer
+from distsgd.runner.training.checkpointing import failure_logged
 
 FLUSH_S = 0.25  # others can follow a run with this delay
-log = logging.getLogger("distsgd")
 
 
 def train_stack(courses: Sequence[Course], model: Any) -> None:
@@ -39,9 +37,8 @@ def train_stack(courses: Sequence[Course], model: Any) -> None:
             return timelines[key]
 
         def record_of(course: Course, config: Config, folder: Any) -> Record:
-            return files.enter_context(
-                closing(Record(config, folder, course, timeline_of(config), saved.get("record")))
-            )
+            record = Record(config, folder, course, timeline_of(config), saved.get("record"))
+            return files.enter_context(closing(record))
 
         records = {course: [record_of(course, *run) for run in course.runs] for course in courses}
         for course, scores in () if saved else zip(courses, training.score_start(), strict=True):
@@ -84,9 +81,7 @@ def _save_checkpoint(training: Training, course: Course, records: list[Record]) 
     saved, step = training.save(course), training.worker.progress
     for record in records if saved else ():
         content = {**(saved or {}), "record": record.save(), "recorded": record.timeline.updates}
-        try:
+        with failure_logged(by_time=True):
             checkpoints.begin(record.folder, step)
             checkpoints.save(record.folder, step, 0, content)
             checkpoints.complete(record.folder, step, by_time=True)
-        except UnwritableError as error:
-            log.warning("distsgd: training goes on without this checkpoint (checkpoint_every_s): %s", error)

@@ -9,7 +9,7 @@ from typing import Any
 import torch.distributed as dist
 
 from distsgd.core.elastic.membership import Membership
-from distsgd.runner.machine.halting import Halt, Signals
+from distsgd.core.real.last_step import LastStep
 
 SAVES = "saves"  # in a worker's notes
 GROWTH = 4  # a `Forecast` looks at most so many times as far ahead as it has measured
@@ -34,12 +34,12 @@ class Timer:
         return self.left_s <= 0
 
 
-class _Alarm(Signals):
+class _Alarm:
     """A timer in the form of a signal."""
 
     def __init__(self, timer: Timer) -> None:
         self.timer = timer
-        self.number = 0
+        self.number: int | None = 0
         self.cancelled = threading.Event()
 
     def wait(self, timeout_s: float | None = None) -> bool:
@@ -61,7 +61,7 @@ class Appointments:
         """Begin to wait for the timer again, once an appointment was due."""
         self._count += 1
         store = dist.PrefixStore(f"checkpoint {self._count}", self.store)  # type: ignore[attr-defined]
-        self._halt = Halt(store, dist.get_rank(), dist.get_world_size(), self.step, self._alarm)
+        self._halt = LastStep(store, dist.get_rank(), dist.get_world_size(), self.step, self._alarm)
 
     def is_due(self) -> bool:
         step = self.step()  # a user's method may take several steps at once

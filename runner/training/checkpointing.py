@@ -107,17 +107,8 @@ class Checkpointer:
         dist.barrier()
 
         def own() -> Content:
-            if by_time and parts.mesh.rank == 0:
-                check_resumable(parts)
-            content = {
-                "worker": parts.worker.save(keeps_reducer),
-                "x": x,
-                "recorder": recorder and recorder.state(),
-                "journal": recorder and recorder.journal.state(parts.worker.step),
-                "epochs": snapshots,
-                "clock_s": parts.clock.stopped_s,
-                "claimed": None if parts.batch_queue is None else parts.batch_queue.taken,
-            }
+            content = own_part(parts, recorder, x, keeps_reducer=keeps_reducer, checks=by_time and parts.mesh.rank == 0)
+            content |= {"epochs": snapshots, "claimed": None if parts.batch_queue is None else parts.batch_queue.taken}
             if parts.mesh.rank == 0:
                 content["evaluations"] = RunFolder(self.folder).evaluations_file.read_text(encoding="utf-8")
             return content
@@ -129,6 +120,19 @@ class Checkpointer:
         dist.barrier()
         self.timer.restart()
         return step
+
+
+def own_part(parts: Parts, recorder: Recorder | None, x: Tensor, *, keeps_reducer: bool, checks: bool) -> Content:
+    """Return what a process needs to resume with the same bits. If it `checks`, refuse a method that could not."""
+    if checks and parts.worker.state is None:
+        raise TypeError("the method could not resume, because it passes no state to worker.restore")
+    return {
+        "worker": parts.worker.save(keeps_reducer),
+        "x": x,
+        "recorder": recorder and recorder.state(),
+        "journal": recorder and recorder.journal.state(parts.worker.step),
+        "clock_s": parts.clock.stopped_s,
+    }
 
 
 def save_part(
@@ -160,11 +164,6 @@ def failure_logged(by_time: bool) -> Iterator[None]:
         if not by_time:
             raise
         log.warning("distsgd: training goes on without this checkpoint (checkpoint_every_s): %s", error)
-
-
-def check_resumable(parts: Parts) -> None:
-    if parts.worker.state is None:
-        raise TypeError("the method could not resume, because it passes no state to worker.restore")
 
 
 def conclude(folder: Path, step: int, restarts: int, *, is_whole: bool, by_time: bool) -> None:

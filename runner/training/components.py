@@ -119,9 +119,7 @@ class Parts:
         return (worker.memory.on_device(x) for x in steps) if worker.memory.offloads else steps
 
 
-def assemble(
-    config: Config, device: torch.device, mesh: Mesh | None = None, kind: type[ProcessWorker] = ProcessWorker
-) -> Parts:
+def assemble(config: Config, device: torch.device, mesh: Mesh | None = None) -> Parts:
     """Build this process's parts. All processes of the process group must call this together."""
     mesh = mesh or Mesh(config.gpus_per_worker, str(config.backend), config.servers, config.asynchronous)
     assert mesh.ranks == config.ranks, f"{mesh.ranks} training processes, expected {config.ranks}"
@@ -145,10 +143,9 @@ def assemble(
         modelled, absences = _modelled(config, mesh.worker, problem, own_bytes, clock), make.absences(config)
         absences = None if config.is_elastic else absences
     batch_queue = SharedBatchQueue(iterations(config, per_epoch) * mesh.workers) if shared else None
-    worker = kind(
+    worker = ProcessWorker(
         mesh,
         problem,
-        batches,
         draws=iterations(config, per_epoch),
         optimizer=make_optimizer(config, per_epoch, problem, serves=mesh.is_server),
         graph=make_graph(config, algorithm, mesh.workers, per_epoch),
@@ -156,11 +153,12 @@ def assemble(
         per_node=config.workers // config.nodes,
         per_epoch=per_epoch,
         seed=config.seed,
-        claims=batch_queue,
+        batch_queue=batch_queue,
         asynchronous=config.asynchronous,
         timeout_s=config.launcher.get("timeout_s", 1800.0),
-        modelled=modelled,
     )
+    worker.batches = batches
+    worker.modelled = worker.wire.modelled = modelled
     worker.clients_at = Shards(sampler, mesh.workers, len(dataset.train_labels))
     worker.is_measured = measured_steps(config, per_epoch)
     worker.compress(compression, algorithm)

@@ -57,6 +57,9 @@ class Everyone:
     def table(self, row: list[float]) -> dict[int, Tensor]:
         return dict(enumerate(gather(row, self.mesh.training)))
 
+    def gather(self, value: Any) -> dict[int, Any]:
+        return gather_json(value, self.mesh.training)
+
     def exact_mean(self, x: Tensor, of_processes: bool = False) -> Tensor:
         size = self.mesh.per_worker
         ranks = [worker * size + place for worker in self.counted for place in range(size if of_processes else 1)]
@@ -81,8 +84,7 @@ class Evaluator:
         self.mesh, self.problem, self.dataset = mesh, problem, dataset
         self.sampler, self.seed = Limited(sampler, RECALIBRATION_BATCHES), config.seed
         settings = config.evaluation
-        self.batch_norm, self.batch_size = config.batch_norm, settings.batch_size
-        self.scored = Scored(dataset, settings)
+        self.batch_norm, self.scored = config.batch_norm, Scored(dataset, settings)
         self.own_always = settings["own"] == "always"
         self.shows_centre = settings.get("model", "auto") in ("auto", "centre")
         self.shows_workers = settings.get("model") == "workers"
@@ -109,7 +111,7 @@ class Evaluator:
         own = self._score(x if last or self.own_always else None, mesh.local_rank, mesh.per_worker)
         own_buffers = copied(self.problem.buffers())
         mean = torch.empty_like(x)
-        noted = json.dumps({name: float(value) for name, value in (recorded or {}).items()}).encode()
+        noted = {name: float(value) for name, value in (recorded or {}).items()}
         while True:  # if a worker fails meanwhile, start again without it
             processes, distances = peers.processes(), []
             for piece in pieces_of(len(x)):  # a whole vector of float64 would take twice the model's memory
@@ -126,16 +128,12 @@ class Evaluator:
             self.problem.look_at(x)  # or the model would keep the mean
             for name, buffer in self.problem.buffers().items():
                 buffer.copy_(own_buffers[name])
-            table = peers.table([*packed(_joined(distances), bytes_sent, own, averaged, central, trained), len(noted)])
-            notes = peers.table([*noted.ljust(int(max(row[-1] for row in table.values())))])  # a number for each byte
+            table = peers.table(packed(_joined(distances), bytes_sent, own, averaged, central, trained))
+            notes = peers.gather(noted)
             if [*table] == [*notes] == processes:
-                rows, of_workers = torch.stack([*table.values()])[:, :-1], [*notes.values()][:: mesh.per_worker]
-                folded = fold(rows, mesh.per_worker, peers.counted)
-                spread = spread_of(rows, mesh.per_worker, peers.counted) if self.shows_workers else 0.0
-                values = (
-                    json.loads(bytes(of_workers[at].int().tolist())) for at in peers.counted or range(len(of_workers))
-                )
-                return folded | to_optimum(self.problem, shown, spread) | own_values.averaged(values)
+                rows, of_workers = torch.stack([*table.values()]), [*notes.values()][:: mesh.per_worker]
+                values = own_values.averaged(of_workers[at] for at in peers.counted or range(len(of_workers)))
+                return fold(rows, mesh.per_worker, peers.counted, self.problem, shown, self.shows_workers) | values
 
     def _score(self, x: Tensor | None, part: int, parts: int) -> Score:
         if x is None:
@@ -166,35 +164,18 @@ def mean_in_order(vectors: Iterable[Tensor]) -> Tensor:
     return total / count
 
 
-def partial_scores(
-    x: Tensor, mean: Tensor, bytes_sent: int, own: Score, averaged: Score, centre: Score, trained: Score = NOT_SCORED
-) -> list[float]:
-    """Measure one process's distance from the mean, and pack it with its scores."""
-    distance = _joined([_distance(x[piece], mean[piece]) for piece in pieces_of(len(x))])
-    return packed(distance, bytes_sent, own, averaged, centre, trained)
-
-
 def packed(distance: float, bytes_sent: int, own: Score, averaged: Score, centre: Score, trained: Score) -> list[float]:
-    """Pack one process's share of an evaluation into a row for `fold`."""
+    """Pack one process's share of an evaluation into a row for `fold`. `distance` is its distance from the mean."""
     top5 = own.in_top5, averaged.in_top5, centre.in_top5
-    return [*scores(distance, own, averaged, bytes_sent), *_sums(centre), *top5, *_sums(trained)]
+    return [distance, *_sums(own), *_sums(averaged), bytes_sent, *_sums(centre), *top5, *_sums(trained)]
 
 
 def _sums(score: Score) -> tuple[float, float, float]:
     return score.correct, score.loss, score.samples
 
 
-def spread_of(table: Tensor, per_worker: int, there: Sequence[int] | None = None) -> float:
-    """Return the root mean square of the workers' distances from their mean. The arguments are those of `fold`."""
-    distances = table[::per_worker, 0][list(there) if there else slice(None)]
-    return float(distances.square().mean().sqrt())
-
-
-def to_optimum(problem: Problem, x: Tensor, spread: float) -> Row:
-    """Return the root mean square distance from a known optimum, of models with the mean `x` and this `spread`."""
-    if problem.optimum is None:
-        return {}
-    return {"distance_to_optimum": finite(math.hypot(_distance(x, problem.optimum), spread))}
+def distance_between(x: Tensor, mean: Tensor) -> float:
+    return _joined([_distance(x[piece], mean[piece]) for piece in pieces_of(len(x))])
 
 
 def _distance(x: Tensor, mean: Tensor) -> Tensor:
@@ -207,22 +188,23 @@ def _joined(distances: list[Tensor]) -> float:
     return float(distances[0]) if len(distances) == 1 else math.hypot(*torch.stack(distances).tolist())
 
 
-def scores(distance: float, own: Score, together: Score, bytes_sent: int) -> list[float]:
-    """Pack a row for `fold` without a centre. `together` is the score of the mean model."""
-    return [distance, *_sums(own), *_sums(together), bytes_sent]
+def fold(
+    table: Tensor, per_worker: int, there: Sequence[int] | None, problem: Problem, shown: Tensor, shows_workers: bool
+) -> Row:
+    """Combine the `packed` rows of all processes, float64 (processes, 17) in rank order, into one evaluation.
 
-
-def of_centre(correct: float, loss: float, samples: float) -> Row:
-    return {"top1_centre": correct / samples, "loss_centre": finite(loss / samples)}
-
-
-def fold(table: Tensor, per_worker: int, there: Sequence[int] | None = None) -> Row:
-    """Combine the `partial_scores` of all processes, float64 (processes, 17) in rank order, into one evaluation."""
-    return folded(table[None], per_worker, there)[0]
+    If the problem has a known optimum, add the distance from it: that of `shown`, or the workers' root mean square.
+    """
+    [row] = folded(table[None], per_worker, there)
+    if problem.optimum is not None:
+        from_mean = table[::per_worker, 0][list(there) if there else slice(None)]
+        spread = float(from_mean.square().mean().sqrt()) if shows_workers else 0.0
+        row["distance_to_optimum"] = finite(math.hypot(_distance(shown, problem.optimum), spread))
+    return row
 
 
 def folded(tables: Tensor, per_worker: int, there: Sequence[int] | None = None) -> list[Row]:
-    """Do what `fold` does for the tables of several runs."""
+    """Return the scores and consensus distances of several runs, from a table as in `fold` for each."""
     counted = list(there) if there else slice(None)  # the workers that count
     table, centre, rest = tables[..., :8].contiguous(), tables[..., 8:11].contiguous(), tables[..., 11:]
     by_worker = table.view(len(tables), -1, per_worker, 8)[:, counted]
@@ -241,6 +223,7 @@ def _named(of_workers: list[float], of_mean: list[float], centre: list[float], r
     distance, largest, bytes_sent, *own = of_workers
     top1, deviation, loss, own_top5 = own or (None, None, None, None)
     correct, mean_loss, samples = of_mean
+    centre_correct, centre_loss, centre_samples = centre
     _, mean_top5, centre_top5, train_correct, train_loss, train_samples = rest
     row: Row = {
         "top1_mean_model": correct / samples,
@@ -257,8 +240,10 @@ def _named(of_workers: list[float], of_mean: list[float], centre: list[float], r
         row |= {"train_loss": finite(train_loss / train_samples), "train_top1": train_correct / train_samples}
     if not math.isnan(mean_top5):
         row |= {"top5_mean_model": mean_top5 / samples, "top5_workers_mean": own_top5}
-        row |= {"top5_centre": centre_top5 / centre[2]} if centre[2] else {}
-    return row | of_centre(*centre) if centre[2] else row
+        row |= {"top5_centre": centre_top5 / centre_samples} if centre_samples else {}
+    if centre_samples:
+        row |= {"top1_centre": centre_correct / centre_samples, "loss_centre": finite(centre_loss / centre_samples)}
+    return row
 
 
 def gather(row: list[float], group: dist.ProcessGroup | None = None) -> Tensor:
@@ -269,12 +254,12 @@ def gather(row: list[float], group: dist.ProcessGroup | None = None) -> Tensor:
     return torch.stack(rows)
 
 
-def gather_json(value: Any) -> dict[int, Any]:
+def gather_json(value: Any, group: dist.ProcessGroup | None = None) -> dict[int, Any]:
     """Return the JSON value of each process, by its rank."""
     text = json.dumps(value).encode()
-    mine = torch.frombuffer(bytearray(text.ljust(int(gather([len(text)]).max()))), dtype=torch.uint8)
-    rows = [torch.empty_like(mine) for _ in range(dist.get_world_size())]
-    dist.all_gather(rows, mine)
+    mine = torch.frombuffer(bytearray(text.ljust(int(gather([len(text)], group).max()))), dtype=torch.uint8)
+    rows = [torch.empty_like(mine) for _ in range(dist.get_world_size(group))]
+    dist.all_gather(rows, mine, group=group)
     return {rank: json.loads(row.numpy().tobytes()) for rank, row in enumerate(rows)}
 
 

@@ -27,13 +27,7 @@ from distsgd.runner.runs.meeting import NEEDS_ALL, apart
 from distsgd.runner.runs.run import write_summary
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.by_time import Forecast, Timer, anyone_saves
-from distsgd.runner.training.checkpointing import (
-    check_resumable,
-    conclude,
-    count_attempt,
-    remove_unneeded,
-    save_part,
-)
+from distsgd.runner.training.checkpointing import conclude, count_attempt, own_part, remove_unneeded, save_part
 from distsgd.runner.training.components import assemble
 from distsgd.runner.training.evaluation import Evaluator
 from distsgd.runner.training.history import History, is_written, write_patiently
@@ -208,16 +202,8 @@ class Incarnation:
         parts, folder, step = self.parts, self.run.path, self.worker.step
 
         def own() -> State:
-            if by_time:
-                check_resumable(parts)
-            return {
-                "worker": self.worker.save(by_time),
-                "x": parts.x,
-                "clock_s": parts.clock.stopped_s,
-                "recorder": self.recorder.state(),
-                "journal": self.journal.state(step),
-                "evaluations": self.history.text,
-            }
+            content = own_part(parts, self.recorder, parts.x, keeps_reducer=by_time, checks=by_time)
+            return content | {"evaluations": self.history.text}
 
         self.recorder.catch_up()
         with parts.paused():
@@ -342,12 +328,8 @@ class Incarnation:
             final = self.recorder.evaluation(final)
             final["batch_norm"] = self.config.batch_norm if parts.problem.buffers() else None
             late = None if worker.modelled is None else float(table[:, -2].mean())
-            more = (
-                worker.breakdown.staleness,
-                self._restarts,
-                late,
-                None if self.needs_all else worker.missed.summary(worker.size),
-            )
+            missed = None if self.needs_all else worker.missed.summary(worker.size)
+            more = worker.breakdown.staleness, self._restarts, late, missed
             summary = summarise(self.config, table[:, :-2], final, parts.iterations_per_epoch, *more)
             write_patiently(lambda: self._write_result(summary), self.config.launcher.timeout_s)
         elif self.is_apart and self.local.rank == 0:  # or the launcher would start this worker again

@@ -50,8 +50,8 @@ class Lesson(NoGradients):
         return next(self.remaining) | {"bytes_sent": round(sent)}
 
 
-def key_of(config: Config, folder: Path, engine: str) -> str | None:
-    """Hash what determines a run's numbers. Return None if they cannot be shared."""
+def _index_file(config: Config, folder: Path, engine: str) -> Path | None:
+    """Return the file that points to a run with the same numbers, or None if they cannot be shared."""
     if not is_predictable(config):
         return None
     environment = read_json(RunFolder(folder).environment_file)
@@ -60,24 +60,14 @@ def key_of(config: Config, folder: Path, engine: str) -> str | None:
     versions = {key: value for key, value in environment.items() if key not in ("dirty", "command", "working_folder")}
     settings = {key: value for key, value in content(config).items() if key not in VIRTUAL_GROUPS}
     text = json.dumps([settings, versions, config.record_every, engine], sort_keys=True)
-    return hashlib.sha256(text.encode()).hexdigest()[:16]
-
-
-def _index_file(config: Config, folder: Path, engine: str) -> Path | None:
-    """Return the file that points to a run with the same numbers."""
-    key = key_of(config, folder, engine)
-    return Path(config.results_dir).expanduser() / ".learnt" / key if key else None
+    return Path(config.results_dir).expanduser() / ".learnt" / hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
 def keep(config: Config, folder: Path, engine: str) -> None:
     """Offer a finished run for reuse."""
     summary = RunFolder(folder).summary()
-    if (
-        summary
-        and summary["diverged_at"] is None
-        and "stopped_at" not in summary
-        and (index := _index_file(config, folder, engine))
-    ):
+    is_whole = summary and summary["diverged_at"] is None and "stopped_at" not in summary
+    if is_whole and (index := _index_file(config, folder, engine)):
         with contextlib.suppress(OSError):  # reuse only saves time, and the folder may belong to another user
             index.parent.mkdir(exist_ok=True)
             place = os.path.relpath(folder, index.parent.parent)

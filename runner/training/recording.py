@@ -58,9 +58,6 @@ class Journal:
         evaluations = 0 if self.evaluations is None else self.evaluations.size()
         return {"rows": self.rows.size(), "evaluations": evaluations, "step": step + 1}
 
-    def row(self, row: Row) -> None:
-        self.rows.write(row)
-
     def evaluating(self, place: Row) -> None:
         if self.evaluations is not None:
             self.rows.flush()
@@ -173,7 +170,7 @@ class Recorder:
         for counter in COUNTERS:
             row[counter] = round(totals[counter] - self.recorded[counter], 7)
         self.recorded, self.recorded_s, self.next_draw = totals, self.end_s, self._next(draw)
-        self.journal.row(row)
+        self.journal.rows.write(row)
 
     def _position(self, draw: int | None) -> Row:
         step = self.worker.step if draw is None else draw

@@ -53,7 +53,7 @@ class Simulation:
         like: Task | None = None,
     ) -> None:
         self.config = config
-        self.size, self.processes, self.gpus_per_worker = config.workers, config.ranks, config.gpus_per_worker
+        self.size, self.gpus_per_worker = config.workers, config.gpus_per_worker
         self.algorithm = make_algorithm(config)
         self.algorithms: dict[int, Algorithm] = {}  # a copy for each worker and server, as on real processes
         self.replicas: Replicas | None = None
@@ -182,8 +182,7 @@ class Simulation:
 
     def close(self) -> None:
         self.cluster.engine.close()
-        self.source.close()
-        if self.replicas is not None:  # a source from `learn_from` does not stop their threads
+        if self.replicas is not None:
             self.replicas.close()
 
 

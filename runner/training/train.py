@@ -8,10 +8,11 @@ from pathlib import Path
 import torch
 import torch.distributed as dist
 
+from distsgd.core.real.last_step import LastStep
 from distsgd.core.real.store import default_store
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import HaltedError
-from distsgd.runner.machine.halting import Halt
+from distsgd.runner.machine.halting import SIGNALS
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.run import write_summary
@@ -97,7 +98,7 @@ def _train_synchronously(checkpointer: Checkpointer, evaluator: Evaluator) -> Ro
     if "x" in checkpointer.saved:
         parts.resume_at(checkpointer.saved.pop("x"))
     checkpointer.start_clock()
-    halt = Halt(default_store(), dist.get_rank(), dist.get_world_size(), lambda: worker.step)
+    halt = LastStep(default_store(), dist.get_rank(), dist.get_world_size(), lambda: worker.step, SIGNALS)
     appointments = Appointments(checkpointer.timer, default_store(), lambda: worker.step)
     for _ in take_steps(checkpointer.config, parts, recorder, evaluate, record):
         is_due, halts = checkpointer.is_due(), halt.is_at(worker.step)

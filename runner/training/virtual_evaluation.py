@@ -24,13 +24,11 @@ from distsgd.runner.stacked_model.model import StackedModel
 from distsgd.runner.training.evaluation import (
     NOT_SCORED,
     RECALIBRATION_BATCHES,
+    distance_between,
     fold,
     mean_in_order,
     measured_steps,
     packed,
-    partial_scores,
-    spread_of,
-    to_optimum,
 )
 from distsgd.runner.training.recording import Recorder
 from distsgd.runner.training.saving import Keep, Weights
@@ -91,15 +89,14 @@ class Evaluator:
             averaged = self._score(mean.to(first.x.dtype), buffers, gpu, parts) if gpu < parts else NOT_SCORED
             central = self._score(centres[gpu], buffers, gpu, parts) if gpu < len(centres) else NOT_SCORED
             scores = workers[rank].bytes_sent, own[gpu], averaged, central, trained.get(gpu, NOT_SCORED)
-            return packed(distances[gpu], *scores) if distances else partial_scores(xs[gpu], mean, *scores)
+            return packed(distances[gpu] if distances else distance_between(xs[gpu], mean), *scores)
 
         rows = self.replicas.map(score_on, range(len(gpus)))
         if last and self.keep is not None:
             self.keep(Weights(shown, buffers))
         table = torch.tensor(rows, dtype=torch.float64)
-        spread = spread_of(table, self.gpus_per_worker) if self.shows_workers else 0.0
         recorded = own_values.averaged(workers[rank].recorded for rank in sorted(workers))
-        return fold(table, self.gpus_per_worker) | to_optimum(self.replicas.problem, shown, spread) | recorded
+        return fold(table, self.gpus_per_worker, None, self.replicas.problem, shown, self.shows_workers) | recorded
 
     def _own_scores(self, workers: Snapshots, gpus: list[tuple[int, int]], xs: list[Tensor]) -> list[Score]:
         """Score each GPU's part of the test set with its worker's model. After a mean, many models are equal."""
@@ -142,7 +139,10 @@ class Evaluator:
         if self.batch_norm == "recalibrate":
             ranks = [rank * self.gpus_per_worker + lane for rank, lane in gpus]
             every = self.replicas.map(lambda rank: self._recalibrated(mean, rank), ranks)
-        return mean_of(every)
+        return {
+            name: mean_in_order(each[name] for each in every).to(first.dtype) if first.is_floating_point() else first
+            for name, first in every[0].items()
+        }
 
     def _recalibrated(self, mean: Tensor, rank: int) -> Buffers:
         buffers = copied(self.replicas.buffers[rank])
@@ -204,22 +204,20 @@ class EvaluatedRun:
 
     def _start_of(self, worker: VirtualWorker) -> Snapshot:
         centre = worker.initial() if hasattr(self.simulation.algorithm, "centre") else None
-        return Snapshot(worker.initial(), self.cluster.source.buffers_of(worker.processes), centre, 0, {})
+        return Snapshot(worker.initial(), worker.buffers(), centre, 0, {})
 
     def _snapshot(self, worker: VirtualWorker) -> Snapshot:
         get_centre = getattr(self.simulation.algorithms[worker.rank], "centre", None)
         centre = None if get_centre is None else as_it_is(get_centre(worker.state))
-        buffers = self.cluster.source.buffers_of(worker.processes)
-        return Snapshot(
-            as_it_is(self.latest[worker.rank]), buffers, centre, worker.breakdown.bytes_sent, worker.recorded
-        )
+        x = as_it_is(self.latest[worker.rank])
+        return Snapshot(x, worker.buffers(), centre, worker.breakdown.bytes_sent, worker.recorded)
 
     def _current(self) -> Snapshots:
         present = [worker for worker in self.cluster.workers if worker.task is not None and not worker.is_away]
         return {worker.rank: self._snapshot(worker) for worker in present if worker.rank in self.latest}
 
     def _stored(self) -> Snapshots:
-        return those_there(self.reached.get(self.next_step, {}))
+        return {rank: snapshot for rank, snapshot in self.reached.get(self.next_step, {}).items() if snapshot}
 
     def _evaluate_ready(self) -> None:
         """Evaluate the steps that all living workers have reached. This also runs when a worker dies or returns."""
@@ -265,16 +263,3 @@ def _distances_of_short(xs: list[Tensor], mean: Tensor) -> list[float]:
         return []
     distances: list[float] = torch.linalg.vector_norm(torch.stack(xs) - mean, dim=1).tolist()
     return distances
-
-
-def mean_of(every: list[Buffers]) -> Buffers:
-    """Average the floating-point buffers, and take the others from the first set."""
-    return {
-        name: mean_in_order(each[name] for each in every).to(first.dtype) if first.is_floating_point() else first
-        for name, first in every[0].items()
-    }
-
-
-def those_there(reached: dict[int, Snapshot | None]) -> Snapshots:
-    """Leave out the workers that were away."""
-    return {rank: snapshot for rank, snapshot in reached.items() if snapshot}

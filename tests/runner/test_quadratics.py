@@ -11,7 +11,7 @@ from refusals import refused
 
 from distsgd.runner.problems.quadratics import LeastSquares, Quadratics
 from distsgd.runner.stacks.engines import simulate
-from distsgd.runner.training.evaluation import NOT_SCORED, mean_in_order, partial_scores
+from distsgd.runner.training.evaluation import distance_between, mean_in_order
 from distsgd.runner.training.virtual_evaluation import SHORT, _distances_of_short
 
 CPU = torch.device("cpu")
@@ -111,5 +111,5 @@ def test_wrong_settings_are_refused(line, key):
 def test_distances_that_are_measured_together_have_the_bits_of_real_processes(dtype, length):
     xs = [*torch.randn(5, length, dtype=dtype, generator=torch.Generator().manual_seed(length))]
     mean = mean_in_order(xs)
-    alone = [partial_scores(x, mean, 0, NOT_SCORED, NOT_SCORED, NOT_SCORED)[0] for x in xs]
+    alone = [distance_between(x, mean) for x in xs]
     assert _distances_of_short(xs, mean) == alone

@@ -3,7 +3,7 @@
 In an `asynchronous` run, only a worker's first process runs the algorithm. The others follow it and compute gradients.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any, cast
 
 import torch
@@ -12,69 +12,40 @@ from torch import Tensor
 from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.algorithms.compression.scattered import Scattered
-from distsgd.algorithms.topology import Graph
 from distsgd.algorithms.worker import Group, Handle, LateStep, Vector
 from distsgd.core.accounting import all_reduce_bytes
-from distsgd.core.clock import TrainingClock
 from distsgd.core.elastic.buckets import SurvivingBuckets
 from distsgd.core.elastic.transport import ElasticTransport
-from distsgd.core.member import BatchQueue, Saved
-from distsgd.core.real.mesh import Mesh, new_group
+from distsgd.core.member import Saved
+from distsgd.core.real.mesh import new_group
 from distsgd.core.real.worker import OWN_BUFFERS, GradientRequest, RealWorker
+from distsgd.runner.data.dataset import Batches
 from distsgd.runner.problems.optimizer import LocalOptimizer
 from distsgd.runner.problems.problem import Problem
-from distsgd.runner.runtimes.elastic.ddp import SurvivingDDP
 from distsgd.runner.runtimes.noting import Noting
 from distsgd.runner.runtimes.real.in_place import IN_THE_MODEL, InPlaceSteps, step_in_pieces
 from distsgd.runner.runtimes.real.modelled import Modelled
+from distsgd.runner.runtimes.real.surviving_ddp import SurvivingDDP
 
-Batches = Callable[[int], tuple[Tensor, Tensor]]
 Reducer = Any  # torch's DDP, or `SurvivingDDP`
 
 DONE, HOLD = -1, -2  # orders to followers: training is over; stop for a checkpoint
 
 
 class ProcessWorker(Noting, RealWorker):
-    """A worker or server on this process.
-
-    `claims` is the queue of mini-batches, if the workers share one. `batches` returns the mini-batch with a given
-    number, and must always return the same one for that number.
-    """
+    """A worker or server on this process. `training.components.assemble` gives it its parts."""
 
     optimizer: LocalOptimizer
     problem: Problem
+    batches: Batches  # returns the mini-batch with a given number, and always the same one for that number
     counters = (*RealWorker.counters, "recorded")
-
-    def __init__(
-        self,
-        mesh: Mesh,
-        problem: Problem,
-        batches: Batches,
-        draws: int,
-        optimizer: LocalOptimizer,
-        graph: Graph | None,
-        clock: TrainingClock,
-        *,
-        per_node: int = 1,
-        per_epoch: int,
-        seed: int,
-        claims: BatchQueue | None = None,
-        asynchronous: bool = False,
-        timeout_s: float = 1800.0,
-        modelled: Modelled | None = None,
-    ) -> None:
-        super().__init__(
-            mesh, problem, draws, optimizer, graph, clock, per_node, per_epoch, seed, claims, asynchronous, timeout_s
-        )
-        self.batches = batches
-        self.modelled = self.wire.modelled = modelled
-        self.leads = self.post is not None and mesh.per_worker > 1 and not mesh.is_server
-        self._reducer: tuple[Group | None, Reducer] | None = None
-        self._backward_done: Any = None  # the clock's mark at the end of the backward pass
-        self._has_hook = False
-        self._saved_reducer: list[int] | None = None  # until the first gradient after resuming; see `save`
-        self.in_place: InPlaceSteps | None = None
-        self.steps_in_pieces = False
+    modelled: Modelled | None = None
+    in_place: InPlaceSteps | None = None
+    steps_in_pieces = False
+    _reducer: tuple[Group | None, Reducer] | None = None
+    _backward_done: Any = None  # the clock's mark at the end of the backward pass
+    _has_hook = False
+    _saved_reducer: list[int] | None = None  # until the first gradient after resuming; see `save`
 
     def save(self, keeps_reducer: bool = False) -> Saved:
         """DDP sums its first gradient in a different order, and a resumed run has a new DDP.
@@ -232,7 +203,7 @@ class ProcessWorker(Noting, RealWorker):
 
     def _order_followers(self, number: int, x: Vector | None = None) -> None:
         """Send this worker's other processes an order: a mini-batch number and x, or DONE or HOLD."""
-        if self.leads:
+        if self.post is not None and self.mesh.per_worker > 1 and not self.mesh.is_server:
             dist.broadcast(torch.tensor([number]), self.mesh.rank, group=self.mesh.orders)
             if x is not None:
                 self.mesh.broadcast(x.to("cpu", copy=True), self.mesh.rank, self.mesh.inside)

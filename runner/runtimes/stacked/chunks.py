@@ -3,30 +3,21 @@
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import product
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor
 
 from distsgd.runner.data.dataset import side_by_side
 from distsgd.runner.problems.optimizer import LocalOptimizer
+from distsgd.runner.problems.quadratics import StackedSquares
 from distsgd.runner.runtimes.noting import norm_of
 from distsgd.runner.runtimes.stacked.learner import Learner
+from distsgd.runner.stacked_model.model import StackedModel
 
+Model = StackedModel | StackedSquares
 Key = tuple[int, tuple[int, int, int]]  # of dropout masks: the seed, and the worker, its process and the draw
 Measured = Callable[[int], bool]  # whether an evaluation shows the gradient of a step
-
-
-class Model(Protocol):
-    """What a chunk needs of `stacked_model.model.StackedModel`, which documents it."""
-
-    rows: int
-    is_per_sample: bool
-    is_rowwise_exact: bool
-
-    def gradients(
-        self, xs: Tensor, inputs: Tensor, labels: Tensor, out: Tensor, *, buffers: Any, keys: Any, scale: Any = None
-    ) -> Tensor: ...
 
 
 class Piece(NamedTuple):
@@ -112,10 +103,8 @@ class Chunk:
         for row in range(len(keys)):
             _, (worker, lane, draw) = keys[row]
             rank = worker * self.lanes + lane
-            buffers = replicas.buffers[rank] if replicas.buffers else {}
             batch = self.learner.batches[rank](draw)
-            results.append(replicas.holding(buffers).gradient(x[row // self.lanes], batch, (worker, lane, draw)))
-            replicas.take_back(buffers)
+            results.append(replicas.gradient(rank, x[row // self.lanes], batch, (worker, lane, draw)))
         losses, gradients = zip(*results, strict=True)
         return torch.stack(losses), torch.stack(gradients) if gradients[1:] else gradients[0][None]
 
@@ -131,9 +120,8 @@ class Chunk:
         for each in optimizers:
             each.count_step()
         if self._scale is None or self._scale[0] != rates:
-            column = (
-                like.new_tensor(rates) if rates[1:] else like.new_full((1,), rates[0])
-            )  # a GPU would wait for a copy
+            # A GPU would wait for the copy of a list.
+            column = like.new_tensor(rates) if rates[1:] else like.new_full((1,), rates[0])
             self._scale = rates, column.repeat_interleave(len(like) // len(rates))
         return self._scale[1]
 

@@ -10,7 +10,8 @@ import time
 import pytest
 import torch.distributed as dist
 
-from distsgd.runner.machine.halting import Halt, Signals
+from distsgd.core.real.last_step import LastStep
+from distsgd.runner.machine.halting import Signals
 
 STEPS = 10_000
 
@@ -33,7 +34,7 @@ class Lockstep:
 def test_all_stop_at_one_step(size: int, lead: int, warned: int) -> None:
     store, steps, stopped = dist.HashStore(), Lockstep(size, lead), [0] * size
     signals = [Signals() for _ in range(size)]
-    halts = [Halt(store, rank, size, lambda rank=rank: steps.draws[rank], signals[rank]) for rank in range(size)]  # type: ignore[misc]
+    halts = [LastStep(store, rank, size, lambda rank=rank: steps.draws[rank], signals[rank]) for rank in range(size)]  # type: ignore[misc]
 
     def train(rank: int) -> None:
         chance = random.Random(rank)
@@ -62,7 +63,7 @@ def test_all_stop_at_one_step(size: int, lead: int, warned: int) -> None:
 
 def test_without_a_signal_nobody_stops() -> None:
     store = dist.HashStore()
-    halts = [Halt(store, rank, 2, lambda: 5, Signals()) for rank in (0, 1)]
+    halts = [LastStep(store, rank, 2, lambda: 5, Signals()) for rank in (0, 1)]
     assert not any(halt.is_at(5) for halt in halts)
     for halt in halts:
         halt.close()

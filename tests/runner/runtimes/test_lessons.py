@@ -118,12 +118,13 @@ def test_one_lossy_link_prevents_reuse(tmp_path: Path) -> None:
     assert run(tmp_path / "here/lossy", lossy) == run(tmp_path / "elsewhere/lossy", lossy)
 
 
-def test_a_simulation_closes_the_source_that_it_was_given() -> None:
+def test_a_simulation_stops_its_threads_whatever_source_it_was_given() -> None:
     simulation, source = Simulation(configure(*TASK), torch.device("cpu")), Mock()
     simulation.learn_from(source)
     assert simulation.source is simulation.cluster.source is source
     simulation.close()
-    source.close.assert_called_once()
+    with pytest.raises(RuntimeError, match="after shutdown"):
+        simulation.replicas.pool.submit(int)
 
 
 @pytest.mark.parametrize("name", ["rank-00000.jsonl", "evaluations.jsonl"])

@@ -1,1 +1,0 @@
-"""What `run-experiment` adds to `distsgd.core.elastic`."""
