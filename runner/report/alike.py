@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from distsgd.runner.report import frames
-from distsgd.runner.report.derived import Frame, frame_of, is_in_steps, records, said_once
+from distsgd.runner.report.derived import Frame, frame_of, is_in_steps, said_once
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.metrics import header_of
 from distsgd.runner.runs.order import Key, grouped, shorten
@@ -42,7 +42,7 @@ def kept_apart(frame: Frame, keys: Sequence[str], values: Sequence[str] = ()) ->
     if "settings" not in keys and _hides_settings(frame, keys):
         keys.append("settings")
     has_scores = any(value in frames.MODEL_SCORES for value in values)
-    if has_scores and "evaluated_model" not in keys and len(frames.evaluated(records(frame))) > 1:
+    if has_scores and "evaluated_model" not in keys and len(frames.evaluated(frame)) > 1:
         keys.append("evaluated_model")
     for key in (*(key for key in frames.SETTINGS if key not in (*_LATE, "seed", "identity")), *_LATE):
         if key not in keys and frames.differs(frame, key, keys, null_counts=True):
@@ -54,18 +54,18 @@ def _hides_settings(frame: Frame, keys: Sequence[str]) -> bool:
     """Return whether methods differ in their conditions, or one method in a choice besides its rate."""
     conditions = _OF_TASK + _OF_CONDITIONS
     explained = (*conditions, *RATES, *(f"{key}." for key in keys))
-    parts = [(text or "").split(", ") for text in frame.get("settings", [None] * len(frame))]
-    divided = frame.assign(
-        given=[str(sorted(part for part in own if part.startswith(conditions))) for own in parts],
-        chosen=[str(sorted(part for part in own if part and not part.startswith(explained))) for own in parts],
-    )
+    divided = []
+    for row in frame:
+        parts = sorted(filter(None, (row.get("settings") or "").split(", ")))
+        given = tuple(part for part in parts if part.startswith(conditions))
+        divided.append(row | {"given": given, "chosen": tuple(x for x in parts if not x.startswith(explained))})
     setting = [key for key in keys if key in (*METHOD_KEYS, *TASK, *CONDITIONS, *SIZES)]
     return frames.differs(divided, "given", _besides_method(keys)) or frames.differs(divided, "chosen", setting)
 
 
 def _each_seed_once(frame: Frame, keys: list[str]) -> tuple[Frame, list[str]]:
     """Name by their identities the runs that nothing else tells apart."""
-    rows = records(frame)
+    rows = frame_of(frame)
     places = [tuple(map(row.get, (*keys, "seed"))) for row in rows]
     counts = Counter(place for place, row in zip(places, rows, strict=True) if frames.has_finished(row))
     if max(counts.values(), default=1) == 1:
@@ -73,12 +73,12 @@ def _each_seed_once(frame: Frame, keys: list[str]) -> tuple[Frame, list[str]]:
     for place, row in zip(places, rows, strict=True):
         twin = f"run {row['identity']}" if counts[place] > 1 else ""
         row["provenance"] = ", ".join(filter(None, [row.get("provenance"), twin]))
-    return frame_of(rows).set_axis(frame.index), [*dict.fromkeys([*keys, "provenance"])]
+    return rows, [*dict.fromkeys([*keys, "provenance"])]
 
 
 def _compared(frame: Frame) -> list[str]:
     """Return the settings that readers take to be equal unless they are told. Epochs may just follow from steps."""
-    in_steps = any(is_in_steps(run) for run in records(frame))
+    in_steps = any(is_in_steps(run) for run in frame)
     keys = (*TASK, *CONDITIONS, *_CHOICES)
     return [key for key in keys if key not in (*_ALWAYS_SHOWN, "time_as_for") and (key != "epochs" or not in_steps)]
 
@@ -100,7 +100,7 @@ def followers(frame: Frame, keys: Sequence[str]) -> list[str]:
     """Name the settings that differ but are not among `keys`: `Optimizer: sgd for sgp; adamw for diloco.`"""
     notes = []
     for key in _compared(frame):
-        runs = [run for run in records(frame) if frames.applies(key, run)]
+        runs = [run for run in frame if frames.applies(key, run)]
         if key in keys or len(groups := grouped(runs, [key])) < 2:
             continue
         [source, *more] = _source(frame, key, keys) or ["method"]

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.report import captions, frames, staleness
-from distsgd.runner.report.derived import records
+from distsgd.runner.report.derived import column_of
 from distsgd.runner.report.labels import Labels
 from distsgd.runner.report.looks import HEADROOM, completed, panels_of, whole_ticks, write_in_corner
 from distsgd.runner.report.naming import for_a_figure
@@ -24,10 +24,10 @@ def draw_time_split(sheet: Sheet, quantity: Quantity) -> "Figure":
     frames.check_values("--y", [quantity.key, *SPLIT], frame)
     keys = sheet.keys
     means = frames.fold(frame, [*keys, "nodes"], [quantity.key, *SPLIT])
-    bars, comparable = grouped(records(means), keys), captions.split_panels(frame, keys, "time").values()
+    bars, comparable = grouped(means, keys), captions.split_panels(frame, keys, "time").values()
     labels = Labels(keys, list(bars), theme=sheet.theme)
-    caption = sheet.noted(captions.caption_of_means(frame, [*keys, "nodes"], list(means["runs"]), ""))
-    shares = [share for share in SPLIT if any(means[f"{share}_mean"])]
+    caption = sheet.noted(captions.caption_of_means(frame, [*keys, "nodes"], column_of(means, "runs"), ""))
+    shares = [share for share in SPLIT if any(column_of(means, f"{share}_mean"))]
     title = f"{quantity.title} by activity: {captions.timed_of(frame)}"
     figure, axes = panels_of(len(bars), labels, title, caption, sharey=len(comparable) == 1)
     axis_of = dict(zip(bars, axes, strict=True))
@@ -58,7 +58,7 @@ def draw_staleness(sheet: Sheet) -> "Figure":
     caption = sheet.noted(captions.shared_settings(frame, keys))
     if fresh := dict.fromkeys(labels.text(line) for line in histograms if line not in drawn):
         caption += f"\nNever stale: {'; '.join(fresh)}."
-    task = captions.task_of(frame[[tuple(map(run.get, keys)) in drawn for run in records(frame)]])
+    task = captions.task_of([run for run in frame if tuple(map(run.get, keys)) in drawn])
     panels = sheet.split(drawn)
     title = f"Staleness of applied updates: {task}"
     figure, axes = panels_of(len(panels), labels, title, caption, per_row=sheet.per_row(drawn))

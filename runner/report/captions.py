@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 
 from distsgd.runner.report import frames
-from distsgd.runner.report.derived import Frame, records
+from distsgd.runner.report.derived import Frame, column_of
+from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.order import Key, grouped, in_order
 
 ESTIMATED_BYTES = (
@@ -12,11 +13,6 @@ ESTIMATED_BYTES = (
 )
 COST_KEYS = ("cost", "time_as_for")
 _CENTRE = "The centre is the server's model. The mean model is the average of the workers' models."
-
-
-def lines_of(frame: Frame, keys: Sequence[str]) -> list[Key]:
-    """Return the values of `keys` for each line of a figure."""
-    return list(grouped(records(frame), keys))
 
 
 def line_keys(frame: Frame) -> list[str]:
@@ -29,52 +25,48 @@ def line_keys(frame: Frame) -> list[str]:
     return keys
 
 
-class Kinds:
-    """The clock of each line, and the model that its times or bytes refer to. Different kinds never share an axis."""
+def kinds_of(frame: Frame, keys: Sequence[str], x: str) -> dict[Key, Key]:
+    """Return each line's clock, and the model that its times or bytes refer to. Different kinds never share an axis."""
 
-    def __init__(self, frame: Frame, keys: Sequence[str], x: str = "time") -> None:
-        self.of: dict[Key, Key] = {}
-        for line, (*_, run) in grouped(records(frame), keys).items():
-            by_axis = {"time": (run["clock"], run.get("time_as_for")), "bytes_sent": (None, frames.bytes_as_for(run))}
-            self.of[line] = by_axis.get(x, (None, None))
-        self.kinds = in_order(set(self.of.values()))
+    def kind(run: Row) -> Key:
+        if x == "time":
+            return run["clock"], run.get("time_as_for")
+        return None, frames.bytes_as_for(run) if x == "bytes_sent" else None
 
-    def text(self, kind: Key) -> str:
-        clock, model = kind
-        suffix = f", {clock} clock" if clock else ""
-        if len(self.kinds) > 1 and any(modelled for _, modelled in self.kinds):
-            suffix += f",\nmodelled for {model}" if model else ",\nfor the trained model"
-        return suffix
+    return {line: kind(runs[-1]) for line, runs in grouped(frame, keys).items()}
 
 
 def split_panels(frame: Frame, keys: Sequence[str], quantity: str) -> dict[str, list[Key]]:
     """Return the lines of each panel, by a suffix for the panel's axis label."""
-    found, lines = Kinds(frame, keys, quantity), lines_of(frame, keys)
-    return {found.text(kind): [line for line in lines if found.of[line] == kind] for kind in found.kinds}
+    of_lines, panels = kinds_of(frame, keys, quantity), {}
+    kinds = in_order({*of_lines.values()})
+    for clock, model in kinds:
+        suffix = f", {clock} clock" if clock else ""
+        if len(kinds) > 1 and any(modelled for _, modelled in kinds):
+            suffix += f",\nmodelled for {model}" if model else ",\nfor the trained model"
+        panels[suffix] = [line for line, kind in of_lines.items() if kind == (clock, model)]
+    return panels
 
 
 def cost_titles(frame: Frame, keys: Sequence[str]) -> dict[Key, str]:
     """Return the title of each line's panel, if the runs have several costs and each has its own panel of time."""
-    runs, lines = records(frame), grouped(records(frame), keys)
-    if not all(run.get("time_as_for") for run in runs) or keys[0] not in ("method", "algorithm"):
+    if not all(run.get("time_as_for") for run in frame) or keys[0] not in ("method", "algorithm"):
         return {}
-    panels, costs = grouped(runs, ["time_as_for"]), grouped(runs, COST_KEYS)
-    if frames.differs(frame, "clock") or not 1 < len(panels) == len(costs) == frame["cost"].nunique():
+    panels, costs = grouped(frame, ["time_as_for"]), grouped(frame, COST_KEYS)
+    if frames.differs(frame, "clock") or not 1 < len(panels) == len(costs) == len(column_of(frame, "cost")):
         return {}
-    return {line: f"cost={run['cost']}" for line, (run, *_) in lines.items()}
+    return {line: f"cost={run['cost']}" for line, (run, *_) in grouped(frame, keys).items()}
 
 
 def task_of(frame: Frame) -> str:
     """Name the dataset and the model, or the problem."""
-    return frames.setting_sentence(frame, set(frame.columns) - {"dataset", "model", "problem"}) or "time only"
+    return frames.setting_sentence(frame, {*frame[0]} - {"dataset", "model", "problem"}) or "time only"
 
 
 def timed_of(frame: Frame) -> str:
     """Name the models that the times refer to: first the modelled ones, then the trained ones."""
-    if "time_as_for" not in frame:
-        return task_of(frame)
-    own = frame["time_as_for"].isna()
-    return "; ".join(sorted(frame["time_as_for"][~own].unique()) + ([task_of(frame[own])] if own.any() else []))
+    own = [run for run in frame if run.get("time_as_for") is None]
+    return "; ".join(sorted(column_of(frame, "time_as_for")) + ([task_of(own)] if own else []))
 
 
 def shared_settings(frame: Frame, keys: Sequence[str]) -> str:
@@ -91,7 +83,7 @@ def unnamed_settings(frame: Frame, keys: Sequence[str]) -> list[str]:
     hidden = [] if {"method", "variant"} & {*keys} else ["variant"]
     hidden += [] if "settings" in keys else ["settings"]
     sentences = []
-    for (method,), runs in grouped(records(frame), keys[:1]).items():
+    for (method,), runs in grouped(frame, keys[:1]).items():
         first, *others = ([each for key in hidden for each in (run.get(key) or "").split(", ")] for run in runs)
         if shared := [each for each in first if each and all(each in other for other in others)]:
             sentences.append(f"{method} has {', '.join(shared)}.")
@@ -100,10 +92,10 @@ def unnamed_settings(frame: Frame, keys: Sequence[str]) -> list[str]:
 
 def caption_of(frame: Frame, keys: Sequence[str], told: Sequence[str], x: str | None = None) -> str:
     """Write a caption. The sentences in `told` explain the lines or points."""
-    modelled = frames.time_notes(records(frame), ["bytes" if x == "bytes_sent" else "time"])
-    if not {"method", "algorithm"} & {*keys} and len(methods := frame["method"].unique()) == 1:
+    modelled = frames.time_notes(frame, ["bytes" if x == "bytes_sent" else "time"])
+    if not {"method", "algorithm"} & {*keys} and len(methods := column_of(frame, "method")) == 1:
         told = [f"All runs use {methods[0]}.", *told]
-    if "evaluated_model" in keys and {"centre", "mean"} <= {*frames.evaluated(records(frame))}:
+    if "evaluated_model" in keys and {"centre", "mean"} <= {*frames.evaluated(frame)}:
         told = [*told, _CENTRE]
     return "\n".join([shared_settings(frame, keys), *told, *modelled, *frames.optimizers_note(frame)])
 

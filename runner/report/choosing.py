@@ -48,7 +48,7 @@ class TableOptions:
         if not self.mixed:
             frames.refuse_mixtures(frame, self.keys)
         if self.target is not None:
-            scores = frames.judged_by(frame.to_dict("records"))
+            scores = frames.judged_by(frame)
             frames.check_target(self.target, frame)
             frame, problems = frames.with_spent_to(frame, self.target)
             notes = [tables.target_note(self.target, scores), *problems]

@@ -1,7 +1,7 @@
 """Values that depend on the other runs in a report: distinguishing names, shared settings and scaling."""
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any
 
 from distsgd.errors import as_typed
 from distsgd.runner.report.provenance import SETUP, with_provenance
@@ -14,10 +14,7 @@ from distsgd.runner.settings.identity import PROVENANCE, method, settings_in
 from distsgd.runner.settings.schema import TuningSchema
 from distsgd.runner.settings.setting import Setting
 
-if TYPE_CHECKING:
-    import pandas as pd
-
-Frame: TypeAlias = "pd.DataFrame"
+type Frame = list[Row]  # all rows have the same keys; None is a missing value, and NaN one that has diverged
 _SIZE = ("gpus_per_node", "batch_size", "global_batch_size", "nodes")
 _SIZE_AND_SEED = {"nodes", "workers", "batch_size", "global_batch_size", "lr", "seed", "gpus_per_node"}
 _ALL_BUT_RATE_AND_SEED = (
@@ -29,16 +26,14 @@ TUNED_TO = "tuned to"  # in the `provenance` of runs that only their searches te
 
 
 def frame_of(rows: Sequence[Row], more_keys: Iterable[str] = ()) -> Frame:
-    """Return the rows as a frame of objects. Numeric columns would confuse None (missing) with NaN (diverged)."""
-    import pandas as pd
-
-    keys = list(dict.fromkeys([*(key for row in rows for key in row), *more_keys]))
-    return pd.DataFrame([[row.get(key) for key in keys] for row in rows], columns=keys, dtype=object)
+    """Return copies of the rows, with None for each key that one lacks."""
+    empty = dict.fromkeys([*(key for row in rows for key in row), *more_keys])
+    return [empty | row for row in rows]
 
 
-def records(frame: Frame) -> list[Row]:
-    keys = list(frame.columns)
-    return [dict(zip(keys, values, strict=True)) for values in frame.to_numpy(object).tolist()]
+def column_of(frame: Frame, key: str) -> list[Any]:
+    """Return the different values of a key, except None."""
+    return [*dict.fromkeys(row[key] for row in frame if row.get(key) is not None)]
 
 
 def tell_apart(runs: Iterable[Row]) -> list[Row]:
@@ -105,13 +100,13 @@ def said_once(frame: Frame, keys: Iterable[str]) -> Frame:
         parts = (text or "").split(", ")
         return ", ".join(part for part in parts if keys.isdisjoint(x + Setting.of(part).key for x in ("", prefix)))
 
-    rows = records(frame)
+    rows = frame_of(frame)
     for row in rows:
         row["settings"] = kept(row.get("settings"))
         row["variant"] = kept(row.get("variant"), "algorithm.")
         name, _, listed = row["method"].partition(" (")
         row["method"] = method(name, kept(listed.removesuffix(")"), "algorithm."))
-    return frame_of(rows).set_axis(frame.index)
+    return rows
 
 
 def share_settings(rows: Iterable[Row]) -> list[Row]:
@@ -148,7 +143,7 @@ def is_in_steps(run: Row) -> bool:
 def with_scaling(frame: Frame, settings: Sequence[str]) -> Frame:
     """Add throughput, speed-up and scaling efficiency. The reference has the same `settings` and the fewest workers."""
     empty: dict[str, Any] = dict.fromkeys(("samples_per_s", "speedup", "scaling_efficiency"))
-    rows = [row | empty for row in records(frame)]
+    rows = [row | empty for row in frame]
     timed = [row for row in rows if all(map(row.get, ("iteration_time_s", "global_batch_size", "workers")))]
     for row in timed:
         row["samples_per_s"] = row["global_batch_size"] / row["iteration_time_s"]
@@ -163,7 +158,7 @@ def with_scaling(frame: Frame, settings: Sequence[str]) -> Frame:
             if reference := [each["samples_per_s"] for each in _reference(row, [*smallest.values()])]:
                 row["speedup"] = row["samples_per_s"] * len(reference) / sum(reference)
                 row["scaling_efficiency"] = row["speedup"] * fewest / row["workers"]
-    return frame_of(rows).set_axis(frame.index)
+    return rows
 
 
 def _reference(row: Row, candidates: list[list[Row]]) -> list[Row]:

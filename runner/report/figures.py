@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.report import frames, tables
 from distsgd.runner.report.breakdowns import draw_staleness, draw_time_split
-from distsgd.runner.report.derived import Frame, frame_of, records, without_schedule
+from distsgd.runner.report.derived import Frame, without_schedule
 from distsgd.runner.report.final_values import draw_final_values
 from distsgd.runner.report.labels import Theme
 from distsgd.runner.report.learning_curves import draw_curves
@@ -65,16 +65,16 @@ def draw(
         raise LookupError("these runs only simulate time and have no curves; use `experiments plot --x nodes`")
     frame = _frame_of(usable, by, setting, panels)
     is_timed = x == "nodes" or all(run.timing_only for run in usable)
-    y = y or ("time_per_iteration" if is_timed else frames.judged_by(records(frame))[0])
+    y = y or ("time_per_iteration" if is_timed else frames.judged_by(frame)[0])
     if y in TIMINGS and not by:
-        plain = frame_of([*map(without_schedule, records(frame))]).assign(whole=frame["settings"])
+        plain = [without_schedule(run) | {"whole": run["settings"]} for run in frame]
         if not frames.differs(plain, "whole", ["method", "nodes", "settings"], null_counts=True):
-            frame = plain.drop(columns="whole")
+            frame = [*map(without_schedule, frame)]
     problems: list[str] = []
     frame, notes = frames.with_values_over_runs(frame, [y]), notes_on([y])
     if target is not None and y in TO_A_TARGET:
         frame, problems = frames.with_spent_to(frame, target)
-        notes.append(tables.target_sentence(target, frames.judged_by(records(frame))))
+        notes.append(tables.target_sentence(target, frames.judged_by(frame)))
     quantity = quantity_of(y, frame)
     sheet = sheet_of(frame, by, setting, quantity.key, panels, theme or Theme())
     sheet = replace(sheet, notes=[*notes, *sheet.notes, *filter(None, [left_out(runs)])])
@@ -102,7 +102,7 @@ def _frame_of(runs: Sequence[Run], by: Sequence[str] | None, setting: str | None
     frames.check_keys("--by", by, frame)
     frames.check_keys("--panels", panels, frame)
     frames.check_keys("--x", axis, frame, X_AXES)
-    return frame_of([run | {"error": None if run["top1"] is None else 1 - run["top1"]} for run in records(frame)])
+    return [run | {"error": None if run["top1"] is None else 1 - run["top1"]} for run in frame]
 
 
 def y_for_target(runs: Sequence[Run], y: str | None, target: float | None) -> str | None:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.report import captions, frames
-from distsgd.runner.report.derived import records
+from distsgd.runner.report.derived import column_of
 from distsgd.runner.report.looks import HEADROOM, LOG_RATIO, completed, panels_of
 from distsgd.runner.report.marks import Mark, draw_marks, explain_marks, signs_of
 from distsgd.runner.report.quantities import Quantity, spans_decades
@@ -26,38 +26,38 @@ def draw_final_values(sheet: Sheet, quantity: Quantity, x: str, marks: Sequence[
     """Draw the mean over seeds against the setting `x`. `is_timing` says that the value does not depend on learning."""
     value, all_runs = quantity.key, sheet.frame
     frames.check_values("--y", [value], all_runs)
-    frame = all_runs[[run[value] is not None and (x != "nodes" or run[x] is not None) for run in records(all_runs)]]
-    if frame.empty:
+    frame = [run for run in all_runs if run[value] is not None and (x != "nodes" or run[x] is not None)]
+    if not frame:
         raise LookupError(f"no finished run has both {x} and {value}")
     sheet = replace(sheet, frame=frame)
     keys = sheet.keys
     point_keys = keys if x in keys else [*keys, x]
     means = frames.fold(frame, point_keys, [value])
-    points = grouped(records(means), keys)
+    points = grouped(means, keys)
     kind = _kind_of(value, is_timing)
     kinds = captions.split_panels(frame, keys, kind)
     panels = [(suffix, own) for suffix, lines in kinds.items() for own in sheet.split(lines)]
     titles = captions.cost_titles(frame, keys) if kind == "time" else {}
-    labels = sheet.labels([*points], [*grouped(records(all_runs), keys)], captions.COST_KEYS if titles else ())
+    labels = sheet.labels([*points], [*grouped(all_runs, keys)], captions.COST_KEYS if titles else ())
     task = captions.timed_of(frame) if is_timing else captions.task_of(frame)
-    costs = {line: {run.get("cost") for run in runs} for line, runs in grouped(records(frame), keys).items()}
-    is_real = {*frame["clock"]} == {"wall"}  # a real cluster may be smaller than any in the paper
-    sizes = {*frame["nodes"]}
+    costs = {line: {run.get("cost") for run in runs} for line, runs in grouped(frame, keys).items()}
+    is_real = all(run["clock"] == "wall" for run in frame)  # a real cluster may be smaller than any in the paper
+    sizes = column_of(frame, "nodes")
     marks = [mark for mark in marks if x == "nodes" and (is_real or mark.nodes in sizes) and mark.line_among([*points])]
-    are_apart = bool(marks) and not is_timing and {*frame["dataset"]} != {"imagenet"}  # scores on another task
+    are_apart = bool(marks) and not is_timing and any(run["dataset"] != "imagenet" for run in frame)
 
     def belongs(mark: Mark, lines: Sequence[Key]) -> bool:
         alike = [line for line in lines if are_apart or mark.cost is None or {mark.cost, None} & costs[line]]
         return mark.line_among(alike) is not None
 
     marks = [mark for mark in marks if belongs(mark, [*points])]
-    setting = SettingAxis(x, [*frame[x], *(mark.nodes for mark in marks)], sheet.theme)
+    setting = SettingAxis(x, [*(run[x] for run in frame), *(mark.nodes for mark in marks)], sheet.theme)
     labels.texts += dict.fromkeys(mark.label for mark in marks)  # the legend needs room for them
     lost = "runs that missed the target" if value in TO_A_TARGET else "runs that diverged"
-    has_lost = any(means[f"{value}_lost"])
-    notes = [*{mark.note for mark in marks if mark.note and mark.cost in {*frame["cost"]}}]
+    has_lost = any(column_of(means, f"{value}_lost"))
+    notes = [*{mark.note for mark in marks if mark.note and mark.cost in column_of(frame, "cost")}]
     notes += [f"A cross at the top counts the {lost}; the mean is left out there."] if has_lost else []
-    caption = sheet.noted(captions.caption_of_means(frame, point_keys, list(means["runs"]), "bars"))
+    caption = sheet.noted(captions.caption_of_means(frame, point_keys, column_of(means, "runs"), "bars"))
     caption = "\n".join([caption, *captions.unnamed_settings(frame, keys), *explain_marks(marks), *notes])
     is_cost = is_timing or value in TO_A_TARGET
     sharey = (bool(titles) or not is_cost or len(kinds) == 1) and not are_apart and sheet.shares_y

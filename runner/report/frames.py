@@ -1,4 +1,4 @@
-"""Summaries as a pandas frame: which settings separate the runs, means over seeds, and the notes that explain them."""
+"""Summaries as rows: which settings separate the runs, means over seeds, and the notes that explain them."""
 
 import math
 import re
@@ -11,8 +11,8 @@ from distsgd.runner.report import baseline, curves
 from distsgd.runner.report.derived import (
     Frame,
     changed_settings,
+    column_of,
     frame_of,
-    records,
     said_once,
     tell_apart,
     tuned_column,
@@ -142,7 +142,7 @@ def is_configured(key: str) -> bool:
 
 def refuse_mixtures(frame: Frame, besides: Iterable[str] = ()) -> None:
     """Refuse runs with different clocks, or from different scales of a study, unless that key is in `besides`."""
-    finished = [*filter(has_finished, records(frame))]
+    finished = [*filter(has_finished, frame)]
     for key in ("clock", "scale"):
         if key not in besides and len(values := sorted({run[key] for run in finished} - {None})) > 1:
             remedy = f"choose one with --where {key}={values[0]}, or show all with --mixed"
@@ -151,7 +151,7 @@ def refuse_mixtures(frame: Frame, besides: Iterable[str] = ()) -> None:
 
 def with_spent_to(frame: Frame, target: Target) -> tuple[Frame, list[str]]:
     """Add the time, bytes and steps until each run first reached the target. Also return what could not be read."""
-    rows, problems = records(frame), []
+    rows, problems = frame_of(frame, sorted(TO_A_TARGET)), []
     for row in rows:
         run = row["run"]
         kind = run.values.get("judged_by") or "top1"
@@ -161,14 +161,14 @@ def with_spent_to(frame: Frame, target: Target) -> tuple[Frame, list[str]]:
             spent, problem = curves.costs_of_target(run, score)
             row |= spent
             problems += [problem] if problem else []
-    return frame_of(rows).set_axis(frame.index), problems
+    return rows, problems
 
 
 def with_values_over_runs(frame: Frame, keys: Iterable[str]) -> Frame:
     """Add those of `keys` that sum up each run's evaluations, such as `top1_best`."""
-    for key in (key for key in keys if key not in frame and over_a_run(key)[0] != key):
-        frame = frame_of([row | {key: value_of(row["run"], key)} for row in records(frame)]).set_axis(frame.index)
-        if all(value is None for value in frame[key]):
+    for key in (key for key in keys if key not in frame[0] and over_a_run(key)[0] != key):
+        frame = [row | {key: value_of(row["run"], key)} for row in frame]
+        if not column_of(frame, key):
             name = over_a_run(key)[0]
             remedy = why_missing(name) or "use a value that has a curve, as in top1_best or loss_last5"
             raise ConfigError(key, ..., f"no evaluation of these runs has recorded {name}", remedy)
@@ -177,7 +177,7 @@ def with_values_over_runs(frame: Frame, keys: Iterable[str]) -> Frame:
 
 def check_target(target: float, frame: Frame) -> None:
     """Refuse a typed target that cannot be a score of these runs."""
-    if not 0 < target < math.inf or (target > 1 and "top1" in judged_by(records(frame))):
+    if not 0 < target < math.inf or (target > 1 and "top1" in judged_by(frame)):
         raise ConfigError("--target", f"{target:g}", "must be a top-1 from 0 to 1, such as 0.8, or a loss for text")
 
 
@@ -187,7 +187,7 @@ def fold(frame: Frame, by: Sequence[str], values: Sequence[str]) -> Frame:
     Unfinished runs and None are left out. NaN makes the mean NaN, so that a diverged run stays visible.
     """
     rows = []
-    for key, group in grouped(records(frame), by).items():
+    for key, group in grouped(frame, by).items():
         row = dict(zip(by, key, strict=True), runs=sum(map(has_finished, group)))
         for value in values:
             present = [float(run[value]) for run in group if run[value] is not None]
@@ -196,7 +196,7 @@ def fold(frame: Frame, by: Sequence[str], values: Sequence[str]) -> Frame:
             row[f"{value}_n"] = len(present)
             row[f"{value}_lost"] = sum(not math.isfinite(each) for each in present)  # diverged, or missed the target
         rows.append(row)
-    return frame_of(rows)
+    return rows
 
 
 def mean_and_std(values: Sequence[float]) -> tuple[float | None, float | None]:
@@ -211,9 +211,9 @@ def mean_and_std(values: Sequence[float]) -> tuple[float | None, float | None]:
 def row_keys(frame: Frame, first: Sequence[str] = ("method", "workers")) -> list[str]:
     """Return the keys that define a row by default: `first`, and every other setting in which the runs differ."""
     keys = [*first, *(key for key in SHOWN if key not in first and differs(frame, key))]
-    if "epochs" in keys[len(first) :] and any(epochs % 1 for epochs in frame["epochs"].dropna()):
+    if "epochs" in keys[len(first) :] and any(epochs % 1 for epochs in column_of(frame, "epochs")):
         keys.remove("epochs")  # the length was given in steps or tokens, which `settings` shows
-    if "nodes" not in keys and differs(frame, "nodes") and not frame["nodes"].equals(frame["workers"]):
+    if "nodes" not in keys and differs(frame, "nodes") and any(run["nodes"] != run["workers"] for run in frame):
         keys.append("nodes")
     for key in _IF_NEEDED:
         if differs(frame, key, within=_FOLLOWS_FROM.get(key, keys)):
@@ -233,14 +233,12 @@ def differs(frame: Frame, key: str, within: Sequence[str] = (), *, null_counts: 
 
     A real run's null in a setting of virtual runs is no difference, unless `null_counts`.
     """
-    if key not in frame:
-        return False
-    rows = set(zip(*(frame[name].tolist() for name in (key, *within) if name in frame), strict=True))
+    rows = {(run.get(key), *map(run.get, within)) for run in frame}
     rows = {row for row in rows if null_counts or row[0] is not None or key not in OF_VIRTUAL_RUNS}
     return len(rows) > len({row[1:] for row in rows})
 
 
-def judged_by(runs: Iterable[Mapping[Any, Any]]) -> list[str]:
+def judged_by(runs: Frame) -> list[str]:
     """Return the main scores of the runs: `top1`, `loss` or both."""
     trained = [run for run in runs if run.get("dataset") or has_optimum(run)]
     return sorted({run.get("judged_by") or "top1" for run in trained}, reverse=True) or ["top1"]
@@ -252,17 +250,16 @@ def evaluated(runs: Iterable[Row]) -> list[str]:
     return sorted({run["evaluated_model"] for run in scored}, reverse=True)
 
 
-def shown_scores(runs: Iterable[Row]) -> list[str]:
+def shown_scores(runs: Frame) -> list[str]:
     """Return the keys of the main scores. They name the evaluated model if all runs have the same one."""
-    runs = list(runs)
     models = evaluated(runs) or ["mean"]
     return [kind if len(models) > 1 else score_key(kind, models[0]) for kind in judged_by(runs)]
 
 
 def check_keys(option: str, keys: Sequence[str] | None, frame: Frame, also: Iterable[str] = ()) -> None:
     """Refuse a key that is neither a setting of these runs nor in `also`."""
-    results = *METRICS, *own_values.names_in(records(frame)), *map(tuned_column, tuned_in(frame))
-    allowed = set(frame.columns) - {*_NO_SETTINGS, *results} | {*also}
+    results = *METRICS, *own_values.names_in(frame), *map(tuned_column, tuned_in(frame))
+    allowed = {*frame[0]} - {*_NO_SETTINGS, *results} | {*also}
     for key in keys or ():
         if key not in allowed:
             error = unknown_name(option, key, allowed)
@@ -272,8 +269,8 @@ def check_keys(option: str, keys: Sequence[str] | None, frame: Frame, also: Iter
 
 def check_values(option: str, values: Sequence[str] | None, frame: Frame) -> None:
     """Refuse a value that these runs did not measure."""
-    numeric = {key for key in frame.columns if {is_number(x) for x in frame[key].tolist() if x is not None} == {True}}
-    allowed = (numeric - {*COUNTS, "epochs"}) | {key for key in METRICS if key in frame}
+    numeric = {key for key in frame[0] if {is_number(run[key]) for run in frame if run[key] is not None} == {True}}
+    allowed = (numeric - {*COUNTS, "epochs"}) | (METRICS.keys() & frame[0])
     for value in values or ():
         if value not in numeric and (reason := why_missing(value)) and value in METRICS:
             raise ConfigError(option, value, "none of these runs has recorded it", reason)
@@ -288,13 +285,13 @@ def check_values(option: str, values: Sequence[str] | None, frame: Frame) -> Non
 
 def setting_sentence(frame: Frame, besides: Iterable[str] = ()) -> str:
     """List the runs' settings, except those in `besides`: `digits, mlp, 4 nodes, ..., wall clock`."""
-    parts, besides, runs = [], set(besides), records(frame)
-    if "problem" in frame and "problem" not in besides:
-        parts += sorted({f"{run['problem']} problem" for run in records(frame) if has_optimum(run)})
+    parts, besides = [], set(besides)
+    if "problem" in frame[0] and "problem" not in besides:
+        parts += sorted({f"{run['problem']} problem" for run in frame if has_optimum(run)})
     for key, phrase in _PHRASES.items():
-        if key in besides or key not in frame or (key == "experiment" and frame[key].isna().any()):
+        if key in besides or (key == "experiment" and any(run[key] is None for run in frame)):
             continue
-        values = sorted({run[key] for run in runs if applies(key, run)}, key=natural_order)
+        values = sorted({run[key] for run in frame if applies(key, run)}, key=natural_order)
         given_in_steps = key == "epochs" and (any(value % 1 for value in values) or all_have_optimum(frame))
         in_columns = key in _ONLY_IF_SHARED and len(values) > 1
         is_usual = values in ([], [""], ["none"], ["float32"])
@@ -314,7 +311,7 @@ def applies(key: str, run: Row) -> bool:
 
 def all_have_optimum(frame: Frame) -> bool:
     """Return whether all runs solve problems with a known optimum. Those are counted in steps."""
-    return all(map(has_optimum, records(frame)))
+    return all(map(has_optimum, frame))
 
 
 def _cluster_of(run: Row) -> str:
@@ -337,13 +334,13 @@ def bytes_as_for(run: Row) -> str | None:
     return None if typed.get("cost.message_bytes", default) in (None, "null") else run.get("time_as_for")
 
 
-def time_notes(runs: Iterable[Row], shown: Sequence[str] = ("time",)) -> list[str]:
+def time_notes(runs: Frame, shown: Sequence[str] = ("time",)) -> list[str]:
     """Explain times and bytes that are modelled for another model than the one trained. `shown` has "time" or "bytes".
 
     >>> time_notes([{"clock": "virtual", "cluster": "10gbe", "time_as_for": "ResNet-50", "model": "mlp"}])
     ['Times are modelled for ResNet-50 (cluster 10gbe); nothing was trained.']
     """
-    runs, shown = list(runs), ["times" if what == "time" else what for what in shown]
+    shown = ["times" if what == "time" else what for what in shown]
     clusters, has_others = defaultdict(set), False
     for run in runs:
         model, dataset = run.get("time_as_for"), run.get("dataset")
@@ -375,7 +372,7 @@ def time_notes(runs: Iterable[Row], shown: Sequence[str] = ("time",)) -> list[st
 
 def optimizers_note(frame: Frame) -> list[str]:
     """Warn if the methods use different optimizer classes. DiLoCo, for example, defaults to AdamW."""
-    rows = [row for row in records(frame) if row.get("optimizer") and row.get("dataset")]
+    rows = [row for row in frame if row.get("optimizer") and row.get("dataset")]
     used = defaultdict(set)
     for row in rows:
         target = ledger().get(f"optimizer/{row['optimizer']}", {}).get("_target_", row["optimizer"])
@@ -390,19 +387,18 @@ def optimizers_note(frame: Frame) -> list[str]:
 
 def stopped_note(frame: Frame) -> list[str]:
     """Count the runs that ended before their planned length, but did not diverge."""
-    count = sum(run.get("stopped_at") is not None and run.get("diverged_at") is None for run in records(frame))
+    count = sum(run.get("stopped_at") is not None and run.get("diverged_at") is None for run in frame)
     return [f"{count} of {len(frame)} runs stopped early, at a target or for lack of progress."] if count else []
 
 
 def tuned_in(frame: Frame) -> list[str]:
     """Return the keys that are tuned in any run, the rate first."""
-    return sorted({key for run in records(frame) for key in tuned_keys(run)}, key=lambda key: (key != "lr", key))
+    return sorted({key for run in frame for key in tuned_keys(run)}, key=lambda key: (key != "lr", key))
 
 
-def chosen_for(runs: Iterable[Row], key: str) -> float | str | None:
+def chosen_for(runs: Frame, key: str) -> float | str | None:
     """Return the tuned value of some runs, or their range if they have several. A given value is marked as fixed."""
-    runs = list(runs)
-    values = sorted({value for run in runs if (value := run.get(tuned_column(key))) is not None})
+    values = sorted(column_of(runs, tuned_column(key)))
     if not values:
         given = {(run["run"].values if key == "lr" else run["run"].settings).get(key) for run in runs} - {None}
         return f"{value:g} (fixed)" if len(given) == 1 and is_number(value := given.pop()) else None
@@ -410,7 +406,7 @@ def chosen_for(runs: Iterable[Row], key: str) -> float | str | None:
 
 
 def diverged_note(frame: Frame) -> list[str]:
-    runs = [run for run in records(frame) if run.get("diverged_at") is not None]
+    runs = [run for run in frame if run.get("diverged_at") is not None]
     names = shorten([f"{run['method']} seed {run['seed']} at step {run['diverged_at']:g}" for run in runs], 4)
     note = f"Diverged: {len(runs)} of {len(frame)} runs ({names}); --where diverged_at=null hides them."
     return [note] if runs else []

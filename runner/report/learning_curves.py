@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.report import captions, frames
 from distsgd.runner.report.curves import Curve, as_trained, mean_curves
-from distsgd.runner.report.derived import records
+from distsgd.runner.report.derived import column_of
 from distsgd.runner.report.labels import Labels
 from distsgd.runner.report.looks import (
     HEADROOM,
@@ -32,20 +32,19 @@ _MOST_GROWTH = 100  # a logarithmic axis ends at this multiple of the first loss
 def draw_curves(sheet: Sheet, quantity: Quantity, against: Sequence[str]) -> "tuple[Figure, list[str]]":
     """Draw the mean over seeds, with panels for each x axis. Also return what could not be read."""
     frame, keys = sheet.frame, sheet.keys
-    curves, problems = mean_curves(records(frame), keys, quantity.key)
+    curves, problems = mean_curves(frame, keys, quantity.key)
     costs = captions.cost_titles(frame, keys) if "time" in against else {}
     panels = _panels(sheet, against, has_costs=bool(costs))
-    all_lines = captions.lines_of(frame, keys)
     labels = sheet.labels([curve.key for curve in curves], hidden=captions.COST_KEYS if costs else ())
     caption = sheet.noted(captions.caption_of_means(frame, keys, [curve.runs for curve in curves], "bands", against[0]))
     if "bytes_sent" in against and any(curve.bytes_estimated for curve in curves):
         caption += f"\n{captions.ESTIMATED_BYTES}"
     if any(curve.tails for curve in curves):
         caption += f"\n{_TAILS}"
-    nodes = frame["nodes"].dropna().unique()
+    nodes = column_of(frame, "nodes")
     size = f", {nodes[0]} nodes" if len(nodes) == 1 and nodes[0] > 1 else ""
     title = f"{quantity.title}: {captions.task_of(frame)}{size}"
-    per_row = min(len({*costs.values()}), 4) if costs and not sheet.panels else sheet.per_row(all_lines)
+    per_row = min(len({*costs.values()}), 4) if costs and not sheet.panels else sheet.per_row(grouped(frame, keys))
     figure, axes = panels_of(len(panels), labels, title, caption, sheet.shares_y, per_row)
     for axis in axes[::per_row]:
         axis.set_ylabel(quantity.label)
@@ -83,7 +82,7 @@ class _Spent:
         self.tokens_per_epoch = {}
         if x in ("step", "tokens"):
             frames.check_values("--x", [SO_FAR[x][0]], sheet.frame)
-        for line, runs in grouped(map(as_trained, records(sheet.frame)), sheet.keys).items() if x == "tokens" else ():
+        for line, runs in grouped(map(as_trained, sheet.frame), sheet.keys).items() if x == "tokens" else ():
             self.tokens_per_epoch[line] = sum((run["tokens"] or 0) / run["epochs"] for run in runs) / len(runs)
         self.divisor = 1
         ends = [float(self.of(curve)[-1]) for curve in compared] or [0.0]

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from distsgd.runner.report import frames
-from distsgd.runner.report.derived import Frame, records
+from distsgd.runner.report.derived import Frame
 from distsgd.runner.runs.metrics import EVALUATED, LOSSES, METRICS, Metric, metric_of, over_a_run
 
 _DECADES = 100  # losses that differ by this factor get a logarithmic axis
@@ -52,14 +52,13 @@ def has_curve(y: str) -> bool:
 def quantity_of(y: str, frame: Frame) -> Quantity:
     """Look up a quantity. Its title names the evaluated model if all runs have the same one."""
     quantity = QUANTITIES.get(y) or _of_metric(y, metric_of(y))
-    runs = records(frame)
     if y == "loss" and frames.all_have_optimum(frame):
         quantity = replace(quantity, title="Suboptimality", label="suboptimality")
-    elif y == "loss" and frames.judged_by(runs) == ["loss"] and not any(run.get("own_loss") for run in runs):
+    elif y == "loss" and frames.judged_by(frame) == ["loss"] and not any(run.get("own_loss") for run in frame):
         quantity = replace(quantity, label="loss (nats per token)")
-    if y == "loss" and any(run["loss"] is None and run.get("loss_mean_model") is not None for run in runs):
+    if y == "loss" and any(run["loss"] is None and run.get("loss_mean_model") is not None for run in frame):
         return replace(quantity, key="loss_mean_model", title="Loss of the mean model")  # older runs lack loss_centre
-    if y in frames.MODEL_SCORES and len(models := frames.evaluated(runs)) == 1:
+    if y in frames.MODEL_SCORES and len(models := frames.evaluated(frame)) == 1:
         whose = "averaged over workers" if models == ["workers"] else f"of the {EVALUATED[models[0]]}"
         return replace(quantity, title=f"{quantity.title} {whose}")
     return quantity

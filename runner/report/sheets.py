@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 
 from distsgd.runner.report import captions, frames
 from distsgd.runner.report.alike import SIZES, followers, kept_apart
-from distsgd.runner.report.derived import Frame, records, said_once, tuned_column
+from distsgd.runner.report.derived import Frame, said_once, tuned_column
 from distsgd.runner.report.labels import Labels, Theme
 from distsgd.runner.report.naming import for_a_figure
 from distsgd.runner.report.spreading import once_each, spread, spread_note
@@ -109,7 +109,7 @@ def _without_followers(
 
 def _values_note(sheet: Sheet, key: str) -> list[str]:
     """List each line's learning rate, or its tuned value of another key."""
-    lines = grouped(records(sheet.frame), sheet.keys)
+    lines = grouped(sheet.frame, sheet.keys)
     varied = [i for i in range(len(sheet.keys)) if i == 0 or len({line[i] for line in lines}) > 1]
     parts = []
     for line, runs in lines.items():

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from distsgd.runner.report.derived import Frame, frame_of, records
+from distsgd.runner.report.derived import Frame
 from distsgd.runner.runs.metrics import header_of
 from distsgd.runner.runs.order import grouped, shorten
 
@@ -12,21 +12,20 @@ def spread(frame: Frame, key: str, within: Sequence[str]) -> Frame:
 
     `within` defines a line or a row. A run is not repeated if that would mix it with runs that have the setting.
     """
-    rows = records(frame)
-    values = dict.fromkeys(row[key] for row in rows if key not in row["inapplicable"])
+    values = dict.fromkeys(row[key] for row in frame if key not in row["inapplicable"])
     result = []
-    for group in grouped(rows, within).values():
+    for group in grouped(frame, within).values():
         if values and all(key in row["inapplicable"] for row in group):
             group = [row | {key: value} for value in values for row in group]
         result += group
-    return frame_of(result)
+    return result
 
 
 def spread_note(frame: Frame, keys: Sequence[str]) -> list[str]:
     """Say which runs of a frame `spread` has repeated."""
     notes = []
     for key in keys:
-        repeated = [row for row in records(frame) if key in row["inapplicable"] and row[key] not in (None, "none")]
+        repeated = [row for row in frame if key in row["inapplicable"] and row[key] not in (None, "none")]
         if methods := shorten([*dict.fromkeys(row["method"] for row in repeated)]):
             notes.append(f"Runs without the setting {header_of(key)} ({methods}) are repeated for each of its values.")
     return notes
@@ -34,4 +33,4 @@ def spread_note(frame: Frame, keys: Sequence[str]) -> list[str]:
 
 def once_each(frame: Frame) -> Frame:
     """Undo the repetition, so that runs can be counted."""
-    return frame_of([*{id(row["run"]): row for row in records(frame)}.values()])
+    return [*{id(row["run"]): row for row in frame}.values()]

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
-from distsgd.runner.report.derived import Frame, records
+from distsgd.runner.report.derived import Frame
 from distsgd.runner.runs.order import Key, grouped
 
 
@@ -14,7 +14,7 @@ def counts_of(text: str) -> Counter[int]:
 
 def folded(frame: Frame, keys: Sequence[str]) -> dict[Key, Counter[int]]:
     """Add up the histograms of the runs that agree in `keys`."""
-    groups = grouped((row for row in records(frame) if row.get("staleness")), keys)
+    groups = grouped((row for row in frame if row.get("staleness")), keys)
     return {key: sum((counts_of(row["staleness"]) for row in rows), Counter[int]()) for key, rows in groups.items()}
 
 

@@ -10,7 +10,7 @@ from distsgd.runner.report import baseline, frames
 from distsgd.runner.report.alike import METHOD_KEYS, followers, kept_apart
 from distsgd.runner.report.best import with_best
 from distsgd.runner.report.cautions import cautions
-from distsgd.runner.report.derived import TUNED, Frame, frame_of, records, said_once, share_settings, tuned_column
+from distsgd.runner.report.derived import TUNED, Frame, column_of, said_once, share_settings, tuned_column
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.report.over_a_run import notes_on
 from distsgd.runner.report.provenance import with_provenance
@@ -109,8 +109,8 @@ def comparison(frame: Frame, by: Sequence[str] | None = None, values: Sequence[s
     frame, values = _checked_values(frame, values, most=None)
     frame, keys = (said_once(frame, by), by) if by else frames.default_keys(frame)
     frame, keys = kept_apart(frame, keys, values)
-    means = records(frames.fold(frame, keys, values))
-    groups = grouped(records(frame), keys)
+    means = frames.fold(frame, keys, values)
+    groups = grouped(frame, keys)
     tuned = _tuned(frame, keys, values)
     columns = [*(_setting_column(key, means) for key in keys), Column("runs", "n", "count")]
     rows = [
@@ -144,14 +144,14 @@ def pivot(frame: Frame, rows: str, columns: str, values: Sequence[str] | None = 
     for key in repeated:
         frame = spread(frame, key, [other for other in (*asked, columns) if other != key])
     frame, keys = kept_apart(frame, [*asked, columns], values)
-    tops = grouped(records(frame), [columns])
+    tops = grouped(frame, [columns])
     models = {top: sorted({run["evaluated_model"] for run in group}) for (top,), group in tops.items()}
     # If the evaluated model was added as a key but each column has only one, the headers name it instead.
     model_in_header = "evaluated_model" in keys[len(asked) + 1 :] and all(len(each) == 1 for each in models.values())
     down = [key for key in keys if key != columns and not (model_in_header and key == "evaluated_model")]
     keys = [*down, columns]
-    runs = grouped(records(frame), keys)
-    means = dict(zip(runs, records(frames.fold(frame, keys, values)), strict=True))
+    runs = grouped(frame, keys)
+    means = dict(zip(runs, frames.fold(frame, keys, values), strict=True))
     shown = [_value_column(value, frame) for value in values]
     hides_rates = "lr" not in keys and frames.differs(frame, "lr", [*down, "global_batch_size"])
     tuned = [*dict.fromkeys(["lr"] * hides_rates + _tuned(frame, keys, values))]
@@ -160,7 +160,7 @@ def pivot(frame: Frame, rows: str, columns: str, values: Sequence[str] | None = 
     for top, model in models.items():
         suffix = f" ({EVALUATED[model[0]]})" if model_in_header else ""
         heads += [_grid_column(column, columns, top, suffix, is_alone=len(values) == 1) for column in shown]
-    sides = grouped(records(frame), down)
+    sides = grouped(frame, down)
     for side in sides:
         cells = {top: runs.get((*side, top), []) for top in models}
         body.append([*map(Cell, side)])
@@ -184,7 +184,7 @@ def without_runs() -> Table:
 
 def _checked_values(frame: Frame, values: Sequence[str] | None, most: int | None) -> tuple[Frame, Sequence[str]]:
     """Return the frame and the values to show: those asked for, or the `most` usual ones, if a run has finished."""
-    if not any(map(frames.has_finished, records(frame))):
+    if not any(map(frames.has_finished, frame)):
         return frame, []
     frame = frames.with_values_over_runs(frame, values or ())
     frames.check_values("--values", values, frame)
@@ -242,7 +242,7 @@ def _grid_column(column: Column, setting: str, top: Any, suffix: str, is_alone: 
 
 def _tuned(frame: Frame, keys: Sequence[str], values: Sequence[str]) -> list[str]:
     """Return the tuned keys that need a column, because nothing else shows them."""
-    shown = {*keys, *values} - ({"lr"} if TUNED in {*frame.get("lr", ())} else set())
+    shown = {*keys, *values} - ({"lr"} if TUNED in column_of(frame, "lr") else set())
     return [key for key in frames.tuned_in(frame) if shown.isdisjoint([key, tuned_column(key)])]
 
 
@@ -271,11 +271,8 @@ def target_sentence(target: frames.Target, judged_by: Sequence[str]) -> str:
 
 def _notes(frame: Frame, keys: Sequence[str], values: Sequence[str], cells: list[list[Cell]]) -> list[str]:
     notes = followers(frame, keys) + _missed_note(frame, keys, values)
-    runs = [*filter(frames.has_finished, records(once_each(frame)))]
-    frame = frame_of(runs, frame.columns)
-    notes += cautions(runs) + notes_on(values)
-    notes += frames.diverged_note(frame)
-    notes += frames.stopped_note(frame)
+    runs = [*filter(frames.has_finished, once_each(frame))]
+    notes += cautions(runs) + notes_on(values) + frames.diverged_note(runs) + frames.stopped_note(runs)
     for value in values:
         lacking = sum(run[value] is None for run in runs)
         if lacking and (reason := why_missing(value)):
@@ -283,13 +280,13 @@ def _notes(frame: Frame, keys: Sequence[str], values: Sequence[str], cells: list
     if any(cell.std is not None for row in cells for cell in row):
         notes.append("± is the sample standard deviation over n runs.")
     notes += [note for explained, note in _EXPLANATIONS.items() if any(value in explained for value in values)]
-    if "speedup_over_one" in values and frame["speedup_over_one"].isna().any():
+    if "speedup_over_one" in values and any(run["speedup_over_one"] is None for run in runs):
         notes.append(baseline.UNKNOWN)
     if "bytes_sent" in values:
         inside = ", including traffic inside nodes" if any((run["gpus_per_node"] or 1) > 1 for run in runs) else ""
         notes.append(f"Sent is the payload of the whole run{inside}.")
     shown = ["time", "bytes"] if any(metric_of(value).kind.startswith("bytes") for value in values) else ["time"]
-    return [*notes, *frames.time_notes(runs, shown), *frames.optimizers_note(frame)]
+    return [*notes, *frames.time_notes(runs, shown), *frames.optimizers_note(runs)]
 
 
 def _missed_note(frame: Frame, keys: Sequence[str], values: Sequence[str]) -> list[str]:
@@ -299,18 +296,17 @@ def _missed_note(frame: Frame, keys: Sequence[str], values: Sequence[str]) -> li
     varied = [key for key in keys if key == keys[0] or frames.differs(frame, key)]
     counts = [
         f"{mean[f'{value}_lost']} of {mean['runs']} runs of {' / '.join(str(mean[key]) for key in varied)}"
-        for mean in records(frames.fold(frame, keys, [value]))
+        for mean in frames.fold(frame, keys, [value])
         if 0 < mean[f"{value}_lost"] < mean["runs"]
     ]
     return [f"Only some runs missed the target: {shorten(counts, 6)}."] if counts else []
 
 
-def _default_values(frame: Frame) -> list[str]:
+def _default_values(runs: Frame) -> list[str]:
     """Choose the usual values, except those that no run has."""
-    runs = records(frame)
     speeds = SPEEDS if any(run.get("device") == "cuda" and run.get("clock") == "wall" for run in runs) else ()
-    if frames.all_have_optimum(frame):
-        return [key for key in ("loss", "distance_to_optimum", "iterations", "bytes_sent") if key in frame]
+    if frames.all_have_optimum(runs):
+        return [key for key in ("loss", "distance_to_optimum", "iterations", "bytes_sent") if key in runs[0]]
     usual = *frames.shown_scores(runs), *speeds, *_DEFAULT_VALUES, "present_share", "steps_lost", "time_lost_s"
     values = [key for key in (*usual, *own_values.names_in(runs)) if any(run.get(key) is not None for run in runs)]
     return [*values, "staleness_mean"] if any((run.get("staleness_mean") or 0) > 0 for run in runs) else values

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.report import captions, frames
 from distsgd.runner.report.curves import as_trained
-from distsgd.runner.report.derived import Frame, frame_of, records
+from distsgd.runner.report.derived import Frame, column_of
 from distsgd.runner.report.looks import completed, panels_of, show_spent, write_in_corner
 from distsgd.runner.report.quantities import Quantity, spans_decades
 from distsgd.runner.report.sheets import Sheet
@@ -40,7 +40,7 @@ class Ends:
 
 def ends_of(frame: Frame, keys: Sequence[str], spent: str, value: str, scale: float) -> dict[Key, Ends]:
     ends = {}
-    for line, runs in grouped(records(frame), keys).items():
+    for line, runs in grouped(frame, keys).items():
         scored = [run for run in runs if None not in (run[spent], run[value]) and math.isfinite(run[value])]
         ends[line] = Ends([(run[spent], scale * run[value]) for run in scored], len(runs) - len(scored))
     return ends
@@ -48,17 +48,17 @@ def ends_of(frame: Frame, keys: Sequence[str], spent: str, value: str, scale: fl
 
 def draw_fronts(sheet: Sheet, quantity: Quantity, x: str) -> "Figure":
     """Draw each run's final score against its total cost, and connect the Pareto front of each panel."""
-    frame = frame_of([*map(as_trained, records(sheet.frame))])
+    frame = [*map(as_trained, sheet.frame)]
     keys, value = sheet.keys, quantity.key
     cost, label, unit = SO_FAR[x]
     frames.check_values("--y", [value], frame)
-    if cost not in frame:
+    if cost not in frame[0]:
         frames.check_values("--x", [cost], frame)
-    kinds = captions.Kinds(frame, keys, x).of
+    kinds = captions.kinds_of(frame, keys, x)
     panels = sheet.split(kinds)
     if any(len({kinds[line] for line in lines}) > 1 for lines in panels):
         key = "clock" if x == "time" and frames.differs(frame, "clock") else "cost"
-        remedy = f"choose one with --where {key}={max(frame[key].dropna())}"
+        remedy = f"choose one with --where {key}={max(column_of(frame, key))}"
         raise ConfigError("--ends", ..., f"these runs differ in {key}, so they cannot share the axis --x {x}", remedy)
     ends = ends_of(frame, keys, cost, value, quantity.scale)
     fronts = [

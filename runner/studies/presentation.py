@@ -33,11 +33,11 @@ def table_of(study: Study, runs: Sequence[Run]) -> Table:
     notes: list[str] = []
     if study.target is not None:
         frame, unread = frames.with_spent_to(frame, study.target)
-        notes = [tables.target_note(study.target, frames.judged_by(frame.to_dict("records"))), *unread]
+        notes = [tables.target_note(study.target, frames.judged_by(frame)), *unread]
     values, sort = asked.pop("values", []), asked.pop("sort", None)
     make = tables.pivot if "rows" in asked else tables.comparison
     try:
-        measured = [value for value in values if value in frame and frame[value].notna().any()]
+        measured = [value for value in values if any(row.get(value) is not None for row in frame)]
         if missing := [metric_of(value).header for value in values if value not in measured]:
             notes.append(f"None of these runs has: {', '.join(missing)}.")
             reasons = filter(None, (why_missing(value) for value in values if value not in measured))

@@ -139,7 +139,7 @@ def runs(tmp_path_factory):
 
 
 def test_no_other_name_is_free_for_a_method(runs):
-    assert {*frames.summaries(runs[-1:]).columns, *figures.Y_AXES, *frames.SETTINGS} <= own_values.TAKEN
+    assert {*frames.summaries(runs[-1:])[0], *figures.Y_AXES, *frames.SETTINGS} <= own_values.TAKEN
 
 
 def test_tables_show_recorded_values(runs):

@@ -48,7 +48,7 @@ def test_runs_are_compared_with_the_best_single_machine_of_their_task_and_seed(t
     frame = frame_of(tmp_path)
     known = {"one": 1.0, "one badly tuned": 0.25, "another seed": 1.0, "faster": 2.0, "slower": 0.25}
     unknown = dict.fromkeys(["evaluated too late", "longer", "wider", "diverged"])
-    assert dict(zip(frame["identity"], frame["speedup_over_one"], strict=True)) == known | unknown
+    assert {row["identity"]: row["speedup_over_one"] for row in frame} == known | unknown
     assert {baseline.NOTE, baseline.UNKNOWN} <= {*tables.comparison(frame).notes}
 
 

@@ -9,7 +9,6 @@ import re
 from pathlib import Path
 from typing import Any
 
-import pandas as pd
 import pytest
 from typer.testing import CliRunner
 
@@ -44,12 +43,16 @@ def test_speed_up_is_over_the_fewest_workers_of_the_same_series() -> None:
         {"method": "b", "workers": 8, "global_batch_size": 64, "iteration_time_s": 2.0},
         {"method": "b", "workers": 16, "global_batch_size": 128, "iteration_time_s": None},
     ]
-    frame = with_scaling(pd.DataFrame(rows, dtype=object), ["method", "missing"])
+    frame = with_scaling(rows, ["method", "missing"])
+    keys = "samples_per_s", "speedup", "scaling_efficiency"
+    rates, speedups, efficiencies = (
+        [row[key] for row in frame] for key in ("samples_per_s", "speedup", "scaling_efficiency")
+    )
     # Throughput is 32 and 64 images per second with 4 workers (mean 48), and 64 with 8 workers.
-    assert list(frame["samples_per_s"][:4]) == [32, 64, 64, 32]
-    assert list(frame["speedup"][:3]) == pytest.approx([32 / 48, 64 / 48, 64 / 48])
-    assert list(frame["scaling_efficiency"][:3]) == pytest.approx([32 / 48, 64 / 48, 64 / 48 / 2])
-    assert list(frame["speedup"][3:]) == [None, None]  # one has a single size, the other has no time
+    assert rates[:4] == [32, 64, 64, 32]
+    assert speedups[:3] == pytest.approx([32 / 48, 64 / 48, 64 / 48])
+    assert efficiencies[:3] == pytest.approx([32 / 48, 64 / 48, 64 / 48 / 2])
+    assert speedups[3:] == [None, None]  # one has a single size, the other has no time
 
 
 def run(folder: Path, identity: str, evaluations: list[tuple[float, float, float | None]]) -> Run:

@@ -95,7 +95,7 @@ def test_each_mean_has_the_seeds_of_one_setup(runs, keys):
     for by, x, panels in product((None, keys[:1]), (None, "nodes", keys[1]), ([], keys[:1])):
         sheet = sheet_of(frame, by, x, "loss", [key for key in panels if key != x], Theme())
         points = frames.fold(sheet.frame, [*dict.fromkeys([*sheet.keys, x or "method"])], ["loss_mean_model"])
-        assert {*points["loss_mean_model_mean"]} == losses
+        assert {point["loss_mean_model_mean"] for point in points} == losses
 
 
 @pytest.mark.parametrize("x", ["epoch", "nodes", "topology"])
@@ -112,7 +112,7 @@ def test_a_speed_up_refers_to_the_same_batch_and_code():
             finished(identity=f"{nodes}{n}", nodes=nodes, iteration_time_s=n + 1, **{key: value})
             for nodes, (n, value) in product((4, 8), enumerate(values))
         ]
-        return frames.summaries(runs)["speedup"].tolist()
+        return [row["speedup"] for row in frames.summaries(runs)]
 
     assert speedups("batch_size", (16, 32)) == speedups("code", ("3fa9c1", "77b2aa")) == [1, 1, 2, 2]
 

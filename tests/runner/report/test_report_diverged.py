@@ -13,7 +13,6 @@ from distsgd.runner.commands import waiting
 from distsgd.runner.launchers.launch import outcome
 from distsgd.runner.report import frames, tables
 from distsgd.runner.report.curves import mean_curves
-from distsgd.runner.report.derived import records
 from distsgd.runner.report.formats import json_text, markdown
 from distsgd.runner.report.frames import summaries
 from distsgd.runner.runs.finding import find_runs
@@ -74,7 +73,7 @@ def test_the_others_can_be_asked_for(runs, tmp_path):
 
 
 def test_its_curve_ends_where_it_diverged(runs):
-    [curve], problems = mean_curves(records(summaries(runs)), ["method"], "top1")
+    [curve], problems = mean_curves(summaries(runs), ["method"], "top1")
     assert not problems
     assert curve.diverged == 1
     assert [math.isnan(value) for value in curve.mean] == [False] * 4 + [True] * 6

@@ -14,7 +14,6 @@ from refusals import refused
 from distsgd.runner.report import figures, frames
 from distsgd.runner.report.breakdowns import SPLIT
 from distsgd.runner.report.curves import csv_of, mean_curves, top1_curve
-from distsgd.runner.report.derived import records
 from distsgd.runner.report.frames import summaries
 from distsgd.runner.report.labels import DISTINCT, Labels
 from distsgd.runner.runs.finding import find_runs
@@ -171,7 +170,7 @@ def test_seeds_on_different_epochs_are_interpolated_on_their_common_ones(results
         '{"epoch": 3, "time_s": 50, "loss_mean_model": 0.2}\n'
     )
     curves, _ = mean_curves(
-        records(summaries(find_runs(results, where=["nodes=4", "algorithm=sgp"]))), ["method"], "loss_mean_model"
+        summaries(find_runs(results, where=["nodes=4", "algorithm=sgp"])), ["method"], "loss_mean_model"
     )
     other = evaluations(results, "sgp-4-0", "loss_mean_model")
     np.testing.assert_array_equal(curves[0].epoch, [1, 2, 2.5, 3])
@@ -183,13 +182,13 @@ def test_seeds_on_different_epochs_are_interpolated_on_their_common_ones(results
 def test_a_file_that_was_cut_at_a_lines_end_is_named_and_left_out(results: Path) -> None:
     (path,) = results.glob("runs/*/sgp-4-1/evaluations.jsonl")
     path.write_text("".join(path.read_text().splitlines(keepends=True)[:2]))
-    curves, problems = mean_curves(records(summaries(find_runs(results))), ["method", "nodes"], "loss_mean_model")
+    curves, problems = mean_curves(summaries(find_runs(results)), ["method", "nodes"], "loss_mean_model")
     assert problems == [f"skipped {path}: ends at epoch 2 of 3; the run's command makes it again"]
     assert {curve.key: (curve.runs, curve.epoch.tolist()) for curve in curves}["sgp", 4] == (1, [1, 2, 3])
     (run,) = (run for run in find_runs(results) if run.identity == "sgp-4-1")
     assert top1_curve(run) == ([], problems[0])  # claims use this
     frame, unread = frames.with_spent_to(frames.summaries([run]), 0.1)  # tables use this
-    assert (frame["time_to_target_s"].tolist(), unread) == ([None], problems)
+    assert ([row["time_to_target_s"] for row in frame], unread) == ([None], problems)
 
 
 @pytest.mark.parametrize("value", ['"abc"', "[1]", "{}", "true", "1" + 400 * "0"])

@@ -16,7 +16,7 @@ finite = st.floats(-1e6, 1e6)
 @given(st.lists(st.tuples(st.sampled_from(["sgp", "dpsgd"]), finite), min_size=1, max_size=12))
 def test_means_over_seeds_agree_with_numpy(rows: list[tuple[str, float]]) -> None:
     frame = frames.summaries([finished(algorithm=a, seed=i, loss_mean_model=x) for i, (a, x) in enumerate(rows)])
-    for row in frames.fold(frame, ["algorithm"], ["loss_mean_model"]).to_dict("records"):
+    for row in frames.fold(frame, ["algorithm"], ["loss_mean_model"]):
         values = [x for a, x in rows if a == row["algorithm"]]
         assert row["runs"] == row["loss_mean_model_n"] == len(values)
         assert row["loss_mean_model_mean"] == pytest.approx(np.mean(values), rel=1e-9, abs=1e-6)

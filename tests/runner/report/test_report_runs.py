@@ -83,7 +83,7 @@ def test_the_option_of_a_group_is_a_key(tmp_path: Path) -> None:
     runs = find_runs(tmp_path)
     assert identities(filter_runs(runs, ["compression=int8"])) == ["aa"]
     assert identities(filter_runs(runs, ["compression=none"])) == ["bb", "cc"]
-    assert summaries(runs, ["compression"])["compression"].tolist() == ["int8", "none", "none"]
+    assert [row["compression"] for row in summaries(runs, ["compression"])] == ["int8", "none", "none"]
 
 
 def test_a_key_with_dots_is_one_of_the_configuration(tmp_path: Path) -> None:
