@@ -81,7 +81,7 @@ def moved(runs: Sequence[Run], gbit_s: float, gradient_ms: float) -> Evidence:
 
 
 def runs_behind(check: Check, evidence: Evidence, case: Conditions) -> list[Run]:
-    check.function(evidence := evidence.unused(), {"case": case})
+    list(check.function(evidence := evidence.unused(), {"case": case}))
     return [*{run.folder: run for run in evidence.used}.values()]
 
 

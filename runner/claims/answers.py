@@ -3,9 +3,11 @@
 import math
 import statistics
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, dataclass, replace
 from functools import wraps
-from typing import Any, Literal, ParamSpec
+from typing import Any, Literal
+
+lazy from scipy.special import stdtrit
 
 from distsgd.runner.claims.assumptions import COSTS
 from distsgd.runner.claims.evidence import SEEDS, Evidence, Values
@@ -28,7 +30,7 @@ class Effect:
     digits: int = 2
 
     @classmethod
-    def of(cls, words: str, values: Values, scale: float = 1.0, digits: int = 2) -> "Effect":
+    def of(cls, words: str, values: Values, scale: float = 1.0, digits: int = 2) -> Effect:
         """Take the 95 % interval of the mean over seeds."""
         return cls(words, *interval(values.times(scale).of.values()), digits)
 
@@ -49,8 +51,8 @@ class Answer:
     why: str = ACROSS  # the reason if it is undecided
     beside: bool = False  # shown for information, and not counted in the verdict
     cost: str = ""  # one of COSTS, if the answer depends on it
-    system: str = field(default="", kw_only=True)  # the paper's or today's, if the answer is about one of them
-    effects: tuple[Effect, ...] = field(default=(), kw_only=True)  # the numbers that decide the verdict
+    system: str = ""  # the paper's or today's, if the answer is about one of them
+    effects: tuple[Effect, ...] = ()  # the numbers that decide the verdict
 
     def as_json(self) -> dict[str, Any]:
         return asdict(self) | {"why": self.why if self.verdict == "undecided" else ""}
@@ -96,8 +98,6 @@ def either(verdicts: Iterable[Verdict]) -> Verdict:
 
 
 def _quantile(freedom: float) -> float:
-    from scipy.special import stdtrit  # Student's t; scipy.stats takes much longer to import
-
     return float(stdtrit(freedom, (1 + CONFIDENCE) / 2))
 
 
@@ -150,70 +150,26 @@ def longer(factors: Mapping[str, Values]) -> str:
     return listed(factors, ".2f", unit="times as long")
 
 
-def faster(before: Values, after: Values) -> str:
-    return f"{before.mean / after.mean:.1f} times as fast" if before.finite and after.finite else "never"
-
-
-def overall(answers: Sequence[Answer], combine: Combine = every) -> tuple[Verdict, str]:
-    """Return the verdict on a whole claim, and a reason if it is undecided or has a caveat.
-
-    A claim that was checked under several costs is undecided unless they agree.
-    """
-    if not (costs := by_cost(answers, combine)):
-        return _under_one_cost(answers, combine)
-    if len(results := {*costs.values()}) == 1:
-        return results.pop()
-    reasons = [f"at {COSTS[cost]}, {why}" for cost, (_, why) in costs.items() if why]
-    verdicts = {verdict for verdict, _ in results}
-    if len(verdicts - {"undecided"}) > 1:
-        reasons.insert(0, "it depends on the cost")
-    return verdicts.pop() if len(verdicts) == 1 else "undecided", "; ".join(reasons)
-
-
-def by_cost(answers: Sequence[Answer], combine: Combine = every) -> dict[str, tuple[Verdict, str]]:
-    """Return the verdict and its reason under each cost. An answer without a cost counts under all."""
-    return {
-        cost: _under_one_cost([answer for answer in answers if answer.cost in ("", cost)], combine)
-        for cost in dict.fromkeys(answer.cost for answer in answers if answer.cost)
-    }
-
-
-def _under_one_cost(answers: Sequence[Answer], combine: Combine) -> tuple[Verdict, str]:
-    """Return a verdict and its reason.
+def overall(answers: Sequence[Answer], combine: Combine = every) -> Verdict:
+    """Return the verdict on a whole claim.
 
     The parts are combined separately under each assumption, and then all assumptions must agree. An assumption under
     which only some parts were checked cannot make the claim hold.
     """
-    beside = [answer.assumption for answer in answers if answer.beside and answer.verdict == "holds"]
     answers = [answer for answer in answers if not answer.beside]
-    assumptions = list(dict.fromkeys(answer.assumption for answer in answers if answer.assumption)) or [""]
-    parts = {each: [answer.verdict for answer in answers if answer.assumption in ("", each)] for each in assumptions}
-    most = max(map(len, parts.values()))
-    by_assumption = {
-        each: verdict
-        for each, verdicts in parts.items()
-        if (verdict := combine(verdicts)) != "holds" or len(verdicts) == most
+    assumptions = {answer.assumption for answer in answers if answer.assumption} or {""}
+    cases = [[answer.verdict for answer in answers if answer.assumption in ("", each)] for each in assumptions]
+    most = max(map(len, cases))
+    found = {verdict for parts in cases if (verdict := combine(parts)) != "holds" or len(parts) == most}
+    return found.pop() if len(found) == 1 else "undecided"
+
+
+def by_cost(answers: Sequence[Answer], combine: Combine = every) -> dict[str, Verdict]:
+    """Return the verdict under each cost. An answer without a cost counts under all."""
+    return {
+        cost: overall([answer for answer in answers if answer.cost in ("", cost)], combine)
+        for cost in dict.fromkeys(answer.cost for answer in answers if answer.cost)
     }
-    found = {*by_assumption.values()}
-    if len(found) == 1 and "undecided" not in found:
-        caveat = f"it would hold with {', '.join(map(repr, beside))}, but nothing supports that assumption"
-        return (verdict := found.pop()), caveat if beside and verdict != "holds" else ""
-    cases = [
-        f"{verdict} with {', '.join(repr(each) for each in by_assumption if by_assumption[each] == verdict)}"
-        for verdict in sorted(found)
-    ]
-    if len(found - {"undecided"}) > 1:
-        return "undecided", f"it depends on the assumption: {'; '.join(cases)}"
-    why = dict.fromkeys(answer.why for answer in answers if answer.verdict == "undecided")
-    return "undecided", "; ".join([*why, *(cases if len(found) > 1 else ())])
-
-
-P = ParamSpec("P")
-
-
-def as_list(check: Callable[P, Iterable[Answer]]) -> Callable[P, list[Answer]]:
-    """Make a check that yields its answers return them as a list."""
-    return wraps(check)(lambda *args, **kwargs: list(check(*args, **kwargs)))
 
 
 def under_each_cost(check: Callable[..., Iterable[Answer]]) -> Callable[..., list[Answer]]:

@@ -1,7 +1,7 @@
 """Each claim's test, the systems that it is judged on, and the studies whose runs it needs."""
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 
 from distsgd.runner.claims import diloco, ethernet, gossip, hier_avg, sasgd, sgp, systems
 from distsgd.runner.claims.answers import Answer, Combine, either, every
@@ -18,19 +18,14 @@ class Check:
     function: Callable[..., Iterable[Answer]]  # takes evidence and a system's cases; its docstring states the test
     combine: Combine = every  # whether every part must hold, or just one
     measured: Callable[[Evidence, Evidence], Iterable[Answer]] | None = None  # the check on emulated hosts
-    systems: Systems | None = field(default=None, kw_only=True)  # only a claim about time has them
-    # the numbers of nodes in its map, if other hardware would need more training
-    sizes: tuple[int, ...] = field(default=(), kw_only=True)
-    explanation: str = field(default="", kw_only=True)  # what drives the numbers, whatever the verdict is
-
-    def answers(self, evidence: Evidence) -> list[Answer]:
-        """Return the answers under general assumptions about the cluster."""
-        return list(self.function(evidence))
+    systems: Systems | None = None  # only a claim about time has them
+    sizes: tuple[int, ...] = ()  # the numbers of nodes in its map, if other hardware would need more training
+    explanation: str = ""  # what drives the numbers, whatever the verdict is
 
     def on_systems(self, evidence: Evidence) -> list[Answer]:
         """Return the answers on the paper's system and on today's. Those that need no system are listed once."""
         if self.systems is None:
-            return self.answers(evidence)
+            return [*self.function(evidence)]
         found = ((key, each) for key, system in self.systems.items() for each in self.function(evidence, system.cases))
         return [*dict.fromkeys(replace(each, system=key) if each.assumption else each for key, each in found)]
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
-from distsgd.runner.claims.answers import Answer, Effect, as_list, positive
+from distsgd.runner.claims.answers import Answer, Effect, positive
 from distsgd.runner.claims.assumptions import Conditions
 from distsgd.runner.claims.evidence import Evidence, Values
 from distsgd.runner.claims.paired import FIRST_SEED, no_worse
@@ -33,7 +33,6 @@ def synchronous_loss(evidence: Evidence, seeds: int = 3, **differs: Any) -> Valu
     return evidence.trained("loss", seeds=seeds, **SYNCHRONOUS | differs)
 
 
-@as_list
 def synchronous(evidence: Evidence) -> Iterator[Answer]:
     """With H=10 inner steps per outer step, DiLoCo's loss is at most 1 % above AllReduce's.
 
@@ -50,14 +49,12 @@ def synchronous(evidence: Evidence) -> Iterator[Answer]:
     yield Answer(verdict, str(effect), len(ratio.of), "communication", effects=(effect,))
 
 
-@as_list
 def data(evidence: Evidence) -> Iterator[Answer]:
     """DiLoCo's loss with one Shakespeare play per worker is at most 1 % above its loss with shuffled data."""
     fresh = evidence.from_seed(FIRST_SEED)
     yield no_worse({"one play each": loss(fresh, sampling="by_label"), "shuffled": loss(fresh)}, TOLERANCE)
 
 
-@as_list
 def elastic(evidence: Evidence) -> Iterator[Answer]:
     """DiLoCo's loss with half of the outer gradients dropped is at most 1 % above its loss with none dropped.
 

@@ -101,8 +101,7 @@ class Evidence:
     curves: dict[Path, Heights] = field(default_factory=dict)
     spare: dict[str, Run] = field(default_factory=dict)  # copies from later folders, used if a run is unreadable
     cost: str = ""  # selects runs unless the conditions name a cost
-    # by the first few conditions
-    matches: dict[str, list[tuple[Run, dict[str, Any]]]] = field(default_factory=dict, kw_only=True)
+    matches: dict[str, list[tuple[Run, dict[str, Any]]]] = field(default_factory=dict)  # by the first few conditions
 
     @classmethod
     def of(cls, preset: str, results_dirs: Sequence[Path], own: Callable[[], Sequence[Run]] | None = None) -> Evidence:

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 
-from distsgd.runner.claims.answers import Answer, Effect, as_list, listed, positive, under_each_cost
+from distsgd.runner.claims.answers import Answer, Effect, listed, positive, under_each_cost
 from distsgd.runner.claims.assumptions import (
     IDEAL_CLUSTER,
     LINKS,
@@ -116,7 +116,6 @@ def against_k_avg(evidence: Evidence, cases: Named = TIMED) -> Iterator[Answer]:
         yield Answer(positive(margins), numbers, len(margins), "speed", assumption, effects=(effect,))
 
 
-@as_list
 def special_cases(evidence: Evidence) -> Iterator[Answer]:
     """With the right settings, Hier-AVG has the same loss after 2 epochs as K-AVG (K=16) or allreduce.
 

@@ -60,7 +60,7 @@ def outcome_of(answers: Sequence[Answer], combine: Combine = every, unknown: str
 
 
 def _verdict(answers: Sequence[Answer], combine: Combine, unknown: str) -> tuple[Verdict, str]:
-    if (verdict := overall(answers, combine)[0]) != "undecided":
+    if (verdict := overall(answers, combine)) != "undecided":
         return verdict, ""
     if undecided := [answer for answer in answers if answer.verdict == "undecided"]:
         return verdict, max(undecided, key=_difficulty).why

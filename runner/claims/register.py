@@ -52,12 +52,12 @@ class Judged:
     command: str = ""  # makes the runs that the claim needs
     problems: list[str] = field(default_factory=list)
     by_cost: dict[str, Verdict] = field(default_factory=dict)  # under general assumptions, for both costs of ResNet-50
-    about_time: bool = field(default=False, kw_only=True)  # if not, both systems have the same outcome
-    by_system: dict[str, Outcome] = field(default_factory=dict, kw_only=True)  # empty if it could not be judged
-    explanation: str = field(default="", kw_only=True)
-    is_small: bool = field(default=False, kw_only=True)  # it rests on training a much smaller model than the paper's
-    basis: str = field(default="", kw_only=True)  # the user's real runs behind the verdict, or why they do not suffice
-    real_command: str = field(default="", kw_only=True)  # makes the real runs that would replace the simulations
+    about_time: bool = False  # if not, both systems have the same outcome
+    by_system: dict[str, Outcome] = field(default_factory=dict)  # empty if it could not be judged
+    explanation: str = ""
+    is_small: bool = False  # it rests on training a much smaller model than the paper's
+    basis: str = ""  # the user's real runs behind the verdict, or why they do not suffice
+    real_command: str = ""  # makes the real runs that would replace the simulations
 
     @property
     def is_real(self) -> bool:
@@ -87,11 +87,6 @@ class Judged:
 def published() -> list[dict[str, str]]:
     """Return the rows of claims.csv: id, paper, claim, mark, source."""
     return rows("claims")
-
-
-def papers() -> list[str]:
-    """Return the papers that have claims."""
-    return list(dict.fromkeys(row["paper"] for row in published()))
 
 
 def judge(results_dirs: Sequence[Path], scale: str | None, of: str | None = None) -> list[Judged]:
@@ -199,7 +194,7 @@ def _simulated(judged: Judged, read: Callable[[str], Evidence], results_dirs: Se
         reason=by_system[PAPER].reason,
         by_system=by_system,
         answers=[*answers, *others],
-        by_cost={cost: verdict for cost, (verdict, _) in by_cost(general, check.combine).items()},
+        by_cost=by_cost(general, check.combine),
         n=fewest_seeds([answer for answer in answers if not answer.beside]),
         problems=evidence.problems,
         task=task,
@@ -226,7 +221,7 @@ def _outcome(check: Check, answers: Sequence[Answer], system: str) -> Outcome:
 def _under_general_assumptions(check: Check, evidence: Evidence) -> list[Answer]:
     """Repeat a claim about time on clusters that the paper did not have. This does not count, so it may fail."""
     try:
-        return check.answers(evidence) if check.systems else []
+        return [*check.function(evidence)] if check.systems else []
     except (MissingRunsError, ValueError) as error:
         evidence.problems.append(f"left out the checks under other assumptions: {error}")
         return []

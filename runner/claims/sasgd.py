@@ -4,7 +4,7 @@ import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from distsgd.runner.claims.answers import BETWEEN, Answer, Effect, as_list, faster, listed, positive, smaller
+from distsgd.runner.claims.answers import BETWEEN, Answer, Effect, listed, positive, smaller
 from distsgd.runner.claims.assumptions import IDEAL_CLUSTER, LINKS, NCCL, NOISE, Conditions, Named
 from distsgd.runner.claims.evidence import Evidence, Values, by_seed
 from distsgd.runner.claims.paired import FIRST_SEED, higher
@@ -34,7 +34,6 @@ def _waits(evidence: Evidence, name: str, T: int, cluster: Conditions) -> Values
     return evidence.measured(_wait_s, problem="none", **_method(name, T, cluster))
 
 
-@as_list
 def amortise(evidence: Evidence, cases: Named = ASSUMPTIONS) -> Iterator[Answer]:
     """16 workers wait less per iteration if they combine their gradients every T=50 steps instead of every step.
 
@@ -58,7 +57,6 @@ def _wait_s(run: Run) -> float:
     return float(values["iteration_time_s"] - (values["compute_s"] + values["data_s"]) / values["iterations"])
 
 
-@as_list
 def better(evidence: Evidence, cases: Named = ASSUMPTIONS) -> Iterator[Answer]:
     """SASGD waits less than Downpour and EAMSGD, and has a higher top-1, averaged over the same epochs.
 
@@ -102,7 +100,10 @@ def _reached(evidence: Evidence, top1: float, method: Conditions) -> Values:
     return evidence.reached(top1, problem="supervised", evaluation__every=0.1, **method)
 
 
-@as_list
+def _faster(before: Values, after: Values) -> str:
+    return f"{before.mean / after.mean:.1f} times as fast" if before.finite and after.finite else "never"
+
+
 def downpour(evidence: Evidence, cases: Named = ASSUMPTIONS, sizes: Sequence[int] = (LEARNERS,)) -> Iterator[Answer]:
     """Downpour's speed-up over SGD on one worker is less than half of the ideal: below 8 on 16 workers.
 
@@ -119,9 +120,9 @@ def downpour(evidence: Evidence, cases: Named = ASSUMPTIONS, sizes: Sequence[int
         numbers = f"{100 * target:g} % top-1: SGD {alone.text('.1f', unit='s')}, Downpour {times.text('.1f', unit='s')}"
         effect = Effect("Downpour misses a target", 0, 0)
         if times.finite:
-            numbers += f": {faster(alone, times)}"
+            numbers += f": {_faster(alone, times)}"
             effect = Effect("the speed-up is {}", alone.earliest.mean / times.mean, alone.mean / times.earliest.mean, 1)
         if assumption == ETHERNET:
-            numbers += f" (SASGD {faster(alone, _reached(evidence, target, _method('sasgd', T, cluster)))})"
+            numbers += f" (SASGD {_faster(alone, _reached(evidence, target, _method('sasgd', T, cluster)))})"
         verdict, n = smaller(alone, times.times(nodes / 2)), min(len(alone.of), len(times.of))
         yield Answer(verdict, numbers, n, f"n_push = n_fetch = {T}", assumption, BETWEEN, effects=(effect,))

@@ -11,7 +11,6 @@ from distsgd.runner.claims.answers import (
     Answer,
     Effect,
     Verdict,
-    as_list,
     at_most,
     difference,
     listed,
@@ -168,7 +167,6 @@ def gap(evidence: Evidence, nodes: int, **task: Any) -> Gap:
     return Gap(points, low, high, spread, min(len(allreduce.of), len(sgp.of)))
 
 
-@as_list
 def accuracy(evidence: Evidence) -> Iterator[Answer]:
     """At 32 nodes, the top-1 of sgp is at most 1.2 percentage points below that of allreduce.
 
@@ -180,7 +178,6 @@ def accuracy(evidence: Evidence) -> Iterator[Answer]:
         yield replace(answer, part="an MLP", beside=True) if task == SHORT else answer
 
 
-@as_list
 def small(evidence: Evidence) -> Iterator[Answer]:
     """At 4 and 8 nodes, sgp and allreduce differ in top-1 by at most two standard deviations of allreduce's runs.
 

@@ -12,6 +12,9 @@ from distsgd.runner.settings.config import RATES, batch_of_lr, time_as_for
 from distsgd.runner.settings.identity import WITHOUT_TRAINING, chosen
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.studies.deviations import deviations_of, paper_setting, paper_sizes
+lazy from distsgd.runner.cluster.caveats import caveats
+lazy from distsgd.runner.configuration import advice
+lazy from distsgd.runner.configuration.factories import make_algorithm
 
 IMAGE_OPTIMIZERS = ("adagrad", "inner_adamw", "sgd")  # defaults whose learning rates were tuned on images
 TOYS = {"mlp", "lenet", "strided_cnn", "strided_cnn_bn", "digits"}
@@ -52,8 +55,6 @@ def announcements(cells: list[Config]) -> list[str]:
 
 def warnings(configs: list[Config], request: Request) -> list[str]:
     """List settings that are valid but probably not what the user wants, each once."""
-    from distsgd.runner.configuration import advice
-
     lines = [line for config in configs for line in advice.warnings(config)]
     if configs:
         lines += _toy_on_many_gpus(max(configs, key=lambda config: config.ranks), request)
@@ -104,8 +105,6 @@ def _derived(config: Config) -> Iterator[str]:
     if "tokens_per_sample" in config and option in IMAGE_OPTIMIZERS and not typed:
         yield f"optimizer={option}: is for images, and learns little from text; add optimizer=adamw_matrices"
     if config.launcher.simulated:
-        from distsgd.runner.cluster.caveats import caveats
-
         links = f" with {config.cluster['inter']['bandwidth'] * 8e-9:g} Gbit/s links" if config.nodes > 1 else ""
         yield f"virtual clock, cluster={config.choices['cluster']}{links}: {_time_and_accuracy(config)}"
         yield from caveats(config)
@@ -133,8 +132,6 @@ def _time_and_accuracy(config: Config) -> str:
 
 
 def _without_effect(config: Config) -> Iterator[str]:
-    from distsgd.runner.configuration.factories import make_algorithm
-
     for key in config.typed:
         if config.timing_only and key.partition(".")[0] in WITHOUT_TRAINING:
             yield f"{key}: has no effect, problem=none trains nothing"

@@ -12,6 +12,7 @@ from statistics import median
 from typing import Annotated, Any
 
 import typer
+lazy import numpy as np
 
 from distsgd.runner.cluster.links import Link
 from distsgd.runner.commands.options import user_errors
@@ -23,6 +24,9 @@ from distsgd.runner.runs.files import read_rows, write_output
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import apart
 from distsgd.runner.settings.schema import Config
+lazy from distsgd.runner.cluster.calibration import cluster_file, fit_compute, fit_link, operation_s
+lazy from distsgd.runner.configuration.resolve import resolve
+lazy from distsgd.runner.request.compose import compose
 
 PROBES = {"exchange": "Exchanges", "all-reduce": "Reductions"}
 LENGTHS = (1, 1_000_000, 4_000_000)  # float32 numbers per message: the first shows latency, the others bandwidth
@@ -46,8 +50,6 @@ def calibrate(
     experiments calibrate mine nodes=4 launcher=slurm algorithm=sgp model=resnet18 dataset=cifar10
     """
     with user_errors():
-        from distsgd.runner.cluster.calibration import cluster_file, fit_compute
-
         request = parse_settings(typed or ()).keeping(lambda each: each.group not in IGNORED)
         refuse_sweeps(request, "calibrate")
         words = Request(request.settings, flags=request.flags, is_sweep=request.is_sweep).words
@@ -84,8 +86,6 @@ def calibrate(
 
 def _measure_link(kind: str, nodes: int, words: list[str], results: Path) -> Link:
     """Time one kind of operation for several message sizes, then fit and print a link."""
-    from distsgd.runner.cluster.calibration import fit_link, operation_s
-
     for attempt in range(TRIES):  # other programs may disturb a measurement
         runs = _run(_sweep(kind, words), results / str(attempt))
         seconds = {4 * run.config().algorithm["length"]: _operation_s(run) for run in runs}
@@ -121,9 +121,6 @@ def _operation_s(run: RunFolder) -> float:
 
 def _planned(typed: list[str]) -> Config:
     """Resolve a configuration. Refuse one whose links cannot be measured."""
-    from distsgd.runner.configuration.resolve import resolve
-    from distsgd.runner.request.compose import compose
-
     [(composed, _), *_] = compose(Request.of([*typed, "dry_run=true"]))
     config = resolve(composed)
     if config.nodes < 2 or config.gpus_per_worker != config.gpus_per_node:
@@ -149,8 +146,6 @@ def _call(module: str, *words: str) -> None:
 
 def _columns(run: RunFolder, *names: str) -> Any:
     """Return the sum of these columns after the warm-up, with shape (processes, iterations)."""
-    import numpy as np
-
     files = sorted(run.path.glob("rank-*.jsonl"))
     each = [[sum(row[name] for name in names) for row in read_rows(file)] for file in files]
     length = min(map(len, each))

@@ -1,13 +1,11 @@
 """`experiments claims`: check the claims of the papers against runs."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys
 import textwrap
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -20,11 +18,8 @@ from distsgd.runner.report.formats import FORMATS, Cell, Column, Table
 from distsgd.runner.request.file_format import ON_A_CLUSTER, SCALES
 from distsgd.runner.runs.archives import kept_beside
 from distsgd.runner.runs.order import unknown_name
-
-if TYPE_CHECKING:
-    from distsgd.runner.claims.outcomes import Outcome, Statement
-    from distsgd.runner.claims.register import Judged
-
+lazy from distsgd.runner.claims.outcomes import Outcome, Statement
+lazy from distsgd.runner.claims.register import Judged, judge, published
 
 BRIEF = ("id", "claim", "verdict", "n")
 REAL_FIRST = "your real runs where they suffice, else virtual"
@@ -46,14 +41,12 @@ def claims(
     Your own runs of a study at scale=paper or scale=timing decide a claim wherever they suffice. Simulations
     that are not in results/runs are taken from results/showcase, or from those that come with distsgd.
     """
-    from distsgd.runner.claims.register import judge, papers, published
-
     with user_errors():
         is_folder(results_dir)
         require(not (brief and details), "--details", ..., "contradicts --brief", "choose one")
         if scale is not None and scale not in SCALES:
             raise unknown_name("--scale", scale, SCALES)
-        known = [*papers(), *(row["id"] for row in published())]
+        known = [*dict.fromkeys(row[key] for key in ("paper", "id") for row in published())]
         if of in TITLES and of not in known:
             raise LookupError(f"{of}: this paper has no claims to check; `experiments report {of}` has its tables")
         if of is not None and of not in known:
@@ -98,7 +91,7 @@ def _summary_lines(judged: Judged) -> list[str]:
     for system, outcome in judged.outcomes.items():
         lines += _outcome_lines(f"On {system}", outcome)
     lines += [f"Test: {judged.expression}"] if judged.is_real else []
-    lines.append(judged.explanation if judged.outcomes else reason(judged))
+    lines.append(judged.explanation if judged.outcomes else f"why: {judged.reason}")
     return [*lines, judged.basis and f"Basis: {judged.basis}."]
 
 
@@ -130,11 +123,6 @@ def _wrapped(lines: list[str], width: int, command: str) -> str:
     wrapped = [textwrap.fill(line, width, initial_indent="  ", subsequent_indent="    ") for line in rest]
     commands = [f"  {command}"] if command else []  # not wrapped, so that it can be copied
     return "\n".join([first, *wrapped, *commands, ""])
-
-
-def reason(judged: Judged) -> str:
-    """Return why the claim is undecided or was not run."""
-    return f"why: {judged.reason}"
 
 
 def verdicts(judged: list[Judged], scale: str, *, costs: bool = False) -> Table:
@@ -178,7 +166,7 @@ def table(judged: list[Judged], scale: str) -> Table:
     for each in judged:
         words = [f"{each.claim}. {each.source}."]
         words += [f"Checked: {each.expression}"] if each.expression else []
-        words += [_capital(reason(each))] if each.reason else []
+        words += [f"Why: {each.reason}"] if each.reason else []
         words += [f"Basis: {each.basis}."] if each.basis else []
         answers = [("all together", each.verdict, " ".join(words), each.n)]
         for system, outcome in each.outcomes.items():

@@ -10,6 +10,10 @@ from typer import Argument, Option
 from distsgd.runner.commands import options
 from distsgd.runner.commands.options import Format, Named, ResultsDir, Where, Which, choose, say, the_run, user_errors
 from distsgd.runner.errors import QueueError, require
+lazy from distsgd.runner.commands import resubmitting, stopping, waiting
+lazy from distsgd.runner.commands.doctor import examine
+lazy from distsgd.runner.commands.logs import path_of, show
+lazy from distsgd.runner.commands.status import describe, table
 
 RESULTS = Path("results")
 Yes = Annotated[bool, Option("--yes", "-y", help="Do not ask for confirmation.")]
@@ -31,8 +35,6 @@ def status(
 
     For a failed run, show the rank that failed first and its log file. The exit status is 1 if a run has failed.
     """
-    from distsgd.runner.commands.status import describe, table
-
     with user_errors():
         runs, queue = choose(results_dir, which, where)
         chosen = Format.json if as_json else table_format
@@ -51,8 +53,6 @@ def logs(
     results_dir: ResultsDir = RESULTS,
 ) -> None:
     """Print the log of a rank, or of the run's SLURM job."""
-    from distsgd.runner.commands.logs import path_of, show
-
     with user_errors():
         found, queue = the_run(results_dir, run)
         if (job := queue.get(found.folder)) and job.status == "unknown":
@@ -70,8 +70,6 @@ def wait(
 
     The exit status is 0 if all runs have finished, 1 if any has not, and 124 after the timeout.
     """
-    from distsgd.runner.commands import waiting
-
     with user_errors():
         raise typer.Exit(waiting.wait(*choose(results_dir, which, where), timeout))
 
@@ -88,8 +86,6 @@ def cancel(
 
     The runs are marked as interrupted. Their original command, or `experiments resubmit`, resumes them.
     """
-    from distsgd.runner.commands import stopping
-
     with user_errors():
         require(which or where or everything, "cancel", ..., "no runs are named", "name some, or use --all")
         chosen = stopping.to_cancel(*choose(results_dir, which, where), over=over)
@@ -118,9 +114,7 @@ def resubmit(which: Which = None, where: Where = None, yes: Yes = False, results
             raise LookupError("none of these runs has failed or was interrupted")
         if len(stopped) > 1 and not (which or where or yes):
             _confirm(f"Resubmit {len(stopped)} runs?")
-        from distsgd.runner.commands import stopping
-
-        raise typer.Exit(stopping.resubmit(stopped, results_dir))
+        raise typer.Exit(resubmitting.resubmit(stopped, results_dir))
 
 
 def doctor(
@@ -132,8 +126,6 @@ def doctor(
     The checks cover Python, torch, GPUs, resource limits, environment variables, the network, SLURM, datasets and the
     results folder. The exit status is 1 if something is missing that every run needs.
     """
-    from distsgd.runner.commands.doctor import examine
-
     raise typer.Exit(examine(results_dir, gpu))
 
 

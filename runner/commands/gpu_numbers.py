@@ -8,9 +8,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+lazy import torch
+
 from distsgd.runner.commands.findings import Finding
 from distsgd.runner.request.request import Request
 from distsgd.runner.runs.folder import RunFolder
+lazy from distsgd.runner.planning.methods import on_cluster
 
 SMALL = ("nodes=2", "steps=12", "model.hidden=[16]", "evaluation.own=end", "launcher=local")
 EXACT = "problem.dtype=float64"
@@ -20,8 +23,6 @@ TIMEOUT_S = 300
 
 def methods() -> list[str]:
     """Return the methods whose results do not depend on timing."""
-    from distsgd.runner.planning.methods import on_cluster
-
     every = on_cluster(Request.of(["nodes=2", "cost.message_bytes=4", "cost.seconds_per_gradient=1"]))
     return [name for name, config in every if not config.asynchronous and not _is_timed(config.algorithm)]
 
@@ -34,8 +35,6 @@ def _is_timed(settings: dict[str, Any]) -> bool:
 
 def numbers(device: str = "cuda") -> Iterator[Finding]:
     """Yield one finding per method. The runs use float64, which GPUs and CPUs round almost alike."""
-    import torch
-
     gpus = torch.cuda.device_count()
     if device == "cuda" and gpus == 0:
         yield Finding("failed", "methods on GPUs: torch finds no GPU", "see the line about torch above")

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -22,11 +22,10 @@ from distsgd.runner.runs.finding import filter_runs, find_runs, in_place_of, rea
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import shorten
 from distsgd.runner.runs.run import Run
+lazy from distsgd.runner.launchers import jobs
+lazy from distsgd.runner.launchers.queue import Job
 
-if TYPE_CHECKING:
-    from distsgd.runner.launchers.queue import Job
-
-Queue = Mapping[Path, "Job"]  # the jobs in SLURM's queue, by the folders of their runs
+type Queue = Mapping[Path, Job]  # the jobs in SLURM's queue, by the folders of their runs
 Format = StrEnum("Format", ["terminal", "markdown", "latex", "csv", "json"])
 ASK_SLURM_S = 5.0  # the pause between queries to SLURM while following a run
 BY = "all that differ, except the seed"
@@ -86,9 +85,9 @@ def is_folder(results_dir: Path) -> None:
         raise ConfigError("--results-dir", results_dir, "is not a folder", "give the folder that contains runs/")
 
 
-def say(message: str | None = None, *more: str | None) -> None:
+def say(*lines: str | None) -> None:
     """Print lines to stderr, so that piped output stays clean."""
-    for line in filter(None, (message, *more)):
+    for line in filter(None, lines):
         typer.echo(line, err=True)
 
 
@@ -146,8 +145,6 @@ def settled(runs: Sequence[Run]) -> tuple[list[Run], Queue]:
     """Ask SLURM about the runs whose jobs may have ended. Return the updated runs and the jobs still in the queue."""
     if not (folders := [run.folder for run in runs if run.unsettled]):
         return list(runs), {}
-    from distsgd.runner.launchers import jobs
-
     queue = jobs.settle(folders, lambda message: say(f"warning: {message}"))
     return [read_run(run) if run.unsettled else run for run in runs], queue
 

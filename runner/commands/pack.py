@@ -7,11 +7,18 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
+lazy import torch
+lazy from rich.console import Console
+lazy from rich.progress import MofNCompleteColumn, Progress
 
 from distsgd.runner.commands.options import option, output_option, say, user_errors
 from distsgd.runner.data.files import notes
 from distsgd.runner.errors import require
 from distsgd.runner.runs.metrics import bytes_written
+lazy from distsgd.runner.data import fingerprint
+lazy from distsgd.runner.data.packed import ENDING, Pack, is_packed, unfinished
+lazy from distsgd.runner.data.packing import Packer
+lazy from distsgd.runner.data.pictures import examine_some
 
 LARGEST = 65_500  # pixels: the longest side of a JPEG
 
@@ -29,13 +36,6 @@ def pack(
     """
     with user_errors():
         require(1 <= size <= LARGEST, "--size", size, f"must be between 1 and {LARGEST:,}")
-        import torch
-
-        from distsgd.runner.data.fingerprint import MOST_FILES
-        from distsgd.runner.data.packed import ENDING, Pack, is_packed, unfinished
-        from distsgd.runner.data.packing import Packer
-        from distsgd.runner.data.pictures import examine_some
-
         torch.set_num_threads(1)  # the packer has a thread per core
         source = folder.expanduser().absolute()
         source = source.resolve() if source.name == ".." else source
@@ -54,7 +54,7 @@ def pack(
                 packer.write()
             elif (draft := unfinished(packer.path)).exists():
                 say(f"{draft} is from another `experiments pack`; delete it unless that is still running")
-            (Pack(packer.path).findings or examine_some(packer.listing.some(MOST_FILES))).tell()
+            (Pack(packer.path).findings or examine_some(packer.listing.some(fingerprint.MOST_FILES))).tell()
         facts = (
             f"{packer.count:,} images of {len(packer.listing.classes):,} classes, {bytes_written(path.stat().st_size)}"
         )
@@ -70,9 +70,6 @@ def _say_notes() -> None:
 @contextmanager
 def _progress() -> Iterator[Callable[[str, int, int], None]]:
     """Show a progress bar on a terminal, and a line for every tenth of a large folder elsewhere."""
-    from rich.console import Console
-    from rich.progress import MofNCompleteColumn, Progress
-
     console = Console(stderr=True)
     columns = *Progress.get_default_columns(), MofNCompleteColumn()
     bar = Progress(*columns, console=console, transient=True, disable=not console.is_terminal)

@@ -5,7 +5,7 @@ import math
 import re
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from typer import Argument, Option
@@ -20,9 +20,14 @@ from distsgd.runner.request.typed import refuse_sweeps, settings
 from distsgd.runner.settings import quantities
 from distsgd.runner.settings.config import select
 from distsgd.runner.settings.schema import Composed
-
-if TYPE_CHECKING:
-    from distsgd.runner.planning.measuring import Own
+lazy from distsgd.runner.planning import plan as planning
+lazy from distsgd.runner.planning.automatic import automatic
+lazy from distsgd.runner.planning.measuring import Own, as_network, has_model, measured, planned_shapes
+lazy from distsgd.runner.planning.rows import Question, led_by
+lazy from distsgd.runner.report import figures
+lazy from distsgd.runner.report.published import FOLDER
+lazy from distsgd.runner.request.compose import compose
+lazy from distsgd.runner.settings.identity import BY_SHAPE
 
 BITS_A_SECOND = re.compile(r"(bits?(/s|ps)?|bps|b?/s)\s*$", re.IGNORECASE)
 BYTES_A_SECOND = re.compile(r"B(ps|/[sS])\s*$")
@@ -131,8 +136,6 @@ def _reduction_speed(request: Request, bandwidth: float) -> dict[str, float]:
 
 
 def _cluster_and_cost(request: Request) -> Composed:
-    from distsgd.runner.request.compose import compose
-
     groups = ("nodes", "cluster", "cost", "experiment", "scale")
     kept = tuple(each for each in request if each.group.partition("@")[0] in groups)
     [(config, _)] = compose(Request.of(["launcher=simulated"]) + Request(kept, request.folders))
@@ -152,14 +155,12 @@ def cost_overrides(
     request: Request,
     parameters: str | None,
     seconds: float | None,
-    measure: Callable[[Request, float | None], "Own"] | None = None,
+    measure: Callable[[Request, float | None], Own] | None = None,
 ) -> Request:
     """Set the message size (float32) and the time per gradient. Measure them on the model if they are not given.
 
     Compression is charged as on a GPU, unless the gradient was timed on a CPU or the user has chosen otherwise.
     """
-    from distsgd.runner.planning.measuring import has_model, measured
-
     compress_on, frozen = _compress_on(request, "gpu"), Request()
     count = None if parameters is None else quantity(parameters, "--parameters", "30M")
     require(not count or count >= 1000, "--parameters", parameters, "is too few", "write 30M for 30 million")
@@ -193,10 +194,6 @@ def _compress_on(request: Request, device: str) -> Request:
 
 def _with_layers(request: Request) -> Request:
     """Give a typed compression the shapes of the layers, if it needs them."""
-    from distsgd.runner.planning.measuring import as_network, has_model, planned_shapes
-    from distsgd.runner.request.compose import compose
-    from distsgd.runner.settings.identity import BY_SHAPE
-
     if "compression" not in request.keys:
         return request
     [(config, _)] = compose(request.outside("algorithm"))
@@ -208,8 +205,6 @@ def _with_layers(request: Request) -> Request:
 
 def _check_batch(cost: str, gpus: int, batch: str) -> None:
     """Refuse a batch other than the one for which a cost preset states its time."""
-    from distsgd.runner.report.published import FOLDER
-
     with (FOLDER / "gpu_throughput.csv").open(encoding="utf-8") as file:
         row = next((row for row in csv.DictReader(file) if row["cost"] == cost), None)
     if row is not None:
@@ -258,12 +253,6 @@ def plan(
     experiments plan --nodes 8 --bandwidth 1G --parameters 30M --seconds 0.1 --steps 100k --price-per-hour 2
     """
     with user_errors():
-        from distsgd.runner.planning import plan as planning
-        from distsgd.runner.planning.automatic import automatic
-        from distsgd.runner.planning.measuring import has_model, planned_shapes
-        from distsgd.runner.planning.rows import Question, led_by
-        from distsgd.runner.report.figures import save
-
         request = with_cluster(request_of(typed or ()), nodes, bandwidth, methods)
         length = _length(steps, samples, batch)
         check_figure(figure)
@@ -312,5 +301,5 @@ def plan(
         is_prose = table_format in (Format.terminal, Format.markdown)
         typer.echo(prose(advice, table_format) + "\n", err=not is_prose)
         typer.echo(text_of(table, table_format), nl=False)
-        save(planning.figure(led, title), figure)
+        figures.save(planning.figure(led, title), figure)
         typer.echo(figure, err=True)

@@ -14,13 +14,13 @@ from distsgd.runner.report import figures
 from distsgd.runner.report.quantities import QUANTITIES
 from distsgd.runner.report.sizes import parse_size
 from distsgd.runner.report.unfinished import left_out
+lazy from distsgd.runner.report.finishing import Finish, finish
 
 Picture = StrEnum("Picture", ["png", "pdf", "svg"])
 Scale = StrEnum("Scale", ["log", "linear"])
-X = StrEnum("X", figures.X_AXES)  # type: ignore[misc]
-Y = StrEnum("Y", list(QUANTITIES))  # type: ignore[misc]
-_X = f"The x axis: {', '.join(X)}, or any other setting, such as lr, topology or sampling.alpha."
-_Y = f"The y axis: {', '.join(Y)}, or any value of a table, such as steps_to_target or one that a method records."
+_X = f"The x axis: {', '.join(figures.X_AXES)}, or any other setting, such as lr, topology or sampling.alpha."
+_Y = f"The y axis: {', '.join(QUANTITIES)}, or any value of a table, "
+_Y += "such as steps_to_target or one that a method records."
 _BY = "The settings that name a line. Any other that would mix runs is added."
 _PANELS = "Draw one panel for each value of these settings."
 _TARGET = "Draw the time, bytes or steps to reach this top-1 (0 to 1), or this loss of text or a quadratic."
@@ -64,8 +64,6 @@ def plot(
     x_limits, y_limits = _parse_limits("--xlim", xlim), _parse_limits("--ylim", ylim)
     runs = options.read(results_dir, experiment, where, stand_ins=True)
     y = figures.y_for_target(runs, y, target)
-
-    from distsgd.runner.report.finishing import Finish, finish
 
     figure, name, problems = figures.draw(
         runs, x=x, y=y, by=options.names_in(by), ends=ends, panels=options.names_in(panels), target=target

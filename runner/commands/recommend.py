@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from textwrap import indent
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from typer import Argument, Option
@@ -19,9 +19,18 @@ from distsgd.runner.planning import calibrated
 from distsgd.runner.request.request import Request
 from distsgd.runner.request.short_names import in_full
 from distsgd.runner.request.typed import refuse_sweeps, settings
-
-if TYPE_CHECKING:
-    from distsgd.runner.racing.answer import Answer, Guess
+lazy from distsgd.core.choosing import FEWEST_ROUNDS
+lazy from distsgd.runner.commands.race_runs import run_until, sweep
+lazy from distsgd.runner.launchers import local
+lazy from distsgd.runner.planning.measuring import measured
+lazy from distsgd.runner.planning.memory import WITH_OFFLOAD
+lazy from distsgd.runner.planning.plan import ACCUMULATION
+lazy from distsgd.runner.racing import usage
+lazy from distsgd.runner.racing.answer import Answer, Guess
+lazy from distsgd.runner.racing.loop import training_loop
+lazy from distsgd.runner.racing.race import Limits, Race, length_for
+lazy from distsgd.runner.racing.task import composed, make_task, on_one_gpu
+lazy from distsgd.runner.report import figures
 
 NOT_TYPED = {
     **dict.fromkeys(("algorithm", "compression", "topology"), ("the race chooses this", "--methods limits the choice")),
@@ -82,15 +91,6 @@ def recommend(
         has_length, problem = hours or "steps" in request.keys, "needs the length of the real run"
         require(not gigabytes or has_length, "--gigabytes", gigabytes, problem, "add --hours or steps=")
 
-        from distsgd.runner.commands.race_runs import run_until, sweep
-        from distsgd.runner.launchers import local
-        from distsgd.runner.planning.measuring import measured
-        from distsgd.runner.planning.plan import ACCUMULATION
-        from distsgd.runner.racing.answer import Answer, Guess
-        from distsgd.runner.racing.race import Limits, Race, length_for
-        from distsgd.runner.racing.task import composed, make_task, on_one_gpu
-        from distsgd.runner.report.figures import save
-
         plan.check_limits(request, MOST_NODES)
         if raced.settings:
             plan.check_limits(request.outside(*raced.keys) + raced, MOST_NODES)
@@ -114,7 +114,7 @@ def recommend(
             raise typer.Exit(128 + error.number) from None
         if contest.times:
             _print(answer := Answer(contest), table_format)
-            save(answer.figure(), figure)
+            figures.save(answer.figure(), figure)
             say(str(figure))
         else:
             _print(guess, table_format)
@@ -132,10 +132,8 @@ def _checked(request: Request) -> Request:
     return request
 
 
-def _length(answer: "Answer | Guess") -> tuple[float, bool]:
+def _length(answer: Answer | Guess) -> tuple[float, bool]:
     """Return the real run's gradients per machine, and whether that is only a default."""
-    from distsgd.core.choosing import FEWEST_ROUNDS
-
     task, limits, winner = answer.race.task, answer.race.limits, answer.winner
     reached = getattr(answer, "means", {}).get(winner)
     if limits.seconds:
@@ -148,11 +146,7 @@ def _length(answer: "Answer | Guess") -> tuple[float, bool]:
     return max(steps, FEWEST_ROUNDS * (winner.choice.period or 0)), True
 
 
-def _print(answer: "Answer | Guess", table_format: Format) -> None:
-    from distsgd.runner.planning.memory import WITH_OFFLOAD
-    from distsgd.runner.racing import usage
-    from distsgd.runner.racing.loop import training_loop
-
+def _print(answer: Answer | Guess, table_format: Format) -> None:
     race, task, winner, sentence = answer.race, answer.race.task, answer.winner, answer.advice()
     (steps, is_default), (_, footprint, outlook) = _length(answer), race.demands(winner)
     if footprint.fit(race.limits.gpu_bytes) == WITH_OFFLOAD:

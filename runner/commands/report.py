@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -24,10 +24,14 @@ from distsgd.runner.runs.order import unknown_name
 from distsgd.runner.runs.run import Run
 from distsgd.runner.studies import missing
 from distsgd.runner.studies.figure_files import save_figure, save_table
-
-if TYPE_CHECKING:
-    from distsgd.runner.report.page import Section
-    from distsgd.runner.studies.setups import ClusterRuns
+lazy from distsgd.runner.claims.published import beside_measured, systems_of
+lazy from distsgd.runner.claims.register import judge
+lazy from distsgd.runner.report import maps
+lazy from distsgd.runner.report.page import Page, Section, picture
+lazy from distsgd.runner.studies.deviations import deviations_of, paper_setting
+lazy from distsgd.runner.studies.presentation import figures_of, table_of
+lazy from distsgd.runner.studies.setups import ClusterRuns
+lazy from distsgd.runner.studies.study_runs import cells_of, deviation_notes, found
 
 Export = Callable[[str, Table, list[tuple[str, Any]]], None]  # takes a study's name, table and named figures
 TITLES = {
@@ -73,27 +77,19 @@ def report(
         put(page_of(paper, scale, results_dir, export), path)
 
 
-def page_of(paper: str, scale: str, results_dir: Path, files: Path | Export | None) -> str:
-    """Return the paper's page as HTML. Pass each study's table and figures to `files`, a folder or a function."""
-    from distsgd.runner.claims.published import beside_measured, systems_of
-    from distsgd.runner.claims.register import judge
-    from distsgd.runner.report import maps
-    from distsgd.runner.report.page import Page, picture
-    from distsgd.runner.studies.deviations import paper_setting
-    from distsgd.runner.studies.setups import ClusterRuns
-
+def page_of(paper: str, scale: str, results_dir: Path, export: Export | None) -> str:
+    """Return the paper's page as HTML. Pass each study's table and figures to `export`."""
     studies = catalogue.of_paper(paper)
     scales = sorted({each for study in studies for each in study.lines})
     require(scale in scales, "--scale", scale, f"{paper} has the scales {', '.join(scales)}")
     studies = sorted((study for study in studies if scale in study.lines), key=lambda study: not study.in_paper)
     places = [results_dir, kept_beside(results_dir)]
     sections: list[Section] = []
-    export = partial(write, files) if isinstance(files, Path) else files
     real = [ClusterRuns(paper, each, places) for each in {"paper": ON_A_CLUSTER, "timing": [scale]}.get(scale, ())]
     steps = len(studies) + 1  # each takes seconds
     for number, study in enumerate(studies, 1):
         say(f"[{number}/{steps}] {study.title}")
-        sections += _on_cluster(study, real, export) if real else [section_of(study, scale, places, export)]
+        sections += _on_cluster(study, real, export) if real else [_simulated(study, scale, places, export)]
     say(*(problem for runs in real for problem in runs.problems))
     say(*dict.fromkeys(problem for section in sections for problem in section.unread))
     for section in (section for section in sections if section.anchor in {study.stem for study in studies}):
@@ -109,7 +105,6 @@ def page_of(paper: str, scale: str, results_dir: Path, files: Path | Export | No
     if export and systems:
         export(f"{paper}-sources", systems, [(f"{claim}-map", figure) for claim, figure in figures.items()])
     return Page(
-        subtitle="",
         title=TITLES[paper],
         paper=paper,
         scale=scale,
@@ -125,21 +120,17 @@ def page_of(paper: str, scale: str, results_dir: Path, files: Path | Export | No
     ).html()
 
 
-def section_of(study: catalogue.Study, scale: str, places: Sequence[Path], files: Path | Export | None) -> "Section":
+def _simulated(study: catalogue.Study, scale: str, places: Sequence[Path], export: Export | None) -> Section:
     """Return what the page shows of one study, from the runs that have exactly its settings."""
-    from distsgd.runner.studies.deviations import deviations_of
-    from distsgd.runner.studies.study_runs import cells_of, found
-
     cells = cells_of(study, scale)
     runs, problems = found(cells, study.preset(scale), places, unfinished=True)
-    export = partial(write, files) if isinstance(files, Path) else files
     section = _section(study, scale, runs, deviations_of(study, cells), export)
     lacking = len(cells) - sum(run.summary is not None for run in runs)
     unfinished = f"{study.name}: {lacking} of {len(cells)} runs have not finished." if lacking > 0 else ""
     return replace(section, unfinished=unfinished, unread=[*problems, *section.unread])
 
 
-def _on_cluster(study: catalogue.Study, real: Sequence["ClusterRuns"], export: Export | None) -> Iterator["Section"]:
+def _on_cluster(study: catalogue.Study, real: Sequence[ClusterRuns], export: Export | None) -> Iterator[Section]:
     """Yield a section for each setup that has results, the closest to the paper first."""
     setups = [(runs.scale, setup) for runs in real if runs.scale in study.lines for setup in runs.of_study(study)]
     setups.sort(key=lambda each: each[1].rank)
@@ -157,11 +148,7 @@ def _on_cluster(study: catalogue.Study, real: Sequence["ClusterRuns"], export: E
 
 def _section(
     study: catalogue.Study, scale: str, runs: list[Run], deviations: list[str], export: Export | None, suffix: str = ""
-) -> "Section":
-    from distsgd.runner.report.page import Section, picture
-    from distsgd.runner.studies.presentation import figures_of, table_of
-    from distsgd.runner.studies.study_runs import deviation_notes
-
+) -> Section:
     has_results = any(run.summary is not None for run in runs)
     notes = deviation_notes(deviations, runs) if scale in ON_A_CLUSTER else []
     figures, not_drawn = figures_of(study, scale, runs, notes) if has_results else ([], [])

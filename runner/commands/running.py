@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+lazy from rich.console import Console
+
 from distsgd.runner.commands.announcements import announcements, introduction, warnings
 from distsgd.runner.configuration.tuning import is_open
 from distsgd.runner.machine.memory import seldom_collecting
@@ -14,6 +16,15 @@ from distsgd.runner.request import catalogue
 from distsgd.runner.request.parsing import studies_of
 from distsgd.runner.request.request import Request
 from distsgd.runner.settings.schema import Composed
+lazy from distsgd.runner.commands.tuning import run_to_the_end, show_searches, tune
+lazy from distsgd.runner.launchers import local
+lazy from distsgd.runner.launchers.launch import dry_run, run_all
+lazy from distsgd.runner.plan.lines import plan_lines
+lazy from distsgd.runner.studies import missing, presentation
+lazy from distsgd.runner.studies.figure_files import file_suffix
+lazy from distsgd.runner.studies.of_sweep import study_of
+lazy from distsgd.runner.studies.study_runs import show, unfinished
+lazy from distsgd.runner.tuning.search import searches_of
 
 if TYPE_CHECKING:
     from distsgd.runner.tuning.search import Search
@@ -35,8 +46,6 @@ class Records:
 def prepare(request: Request) -> Plan:
     """Make the plan while the workers of this machine import torch, and announce what was derived."""
     for study, _ in studies_of(request):
-        from distsgd.runner.studies import presentation
-
         presentation.check(study)
     plan = make_plan(request, _warm_up)
     for (study, scale), part in zip(plan.studies, plan.parts, strict=False):
@@ -47,8 +56,6 @@ def prepare(request: Request) -> Plan:
 
 
 def _warm_up(configs: list[Composed]) -> None:
-    from distsgd.runner.launchers import local
-
     if here := [config for config in configs if not (config.launcher.on_slurm or config.dry_run)]:
         local.warm_up(here)
 
@@ -57,10 +64,6 @@ def launch(plan: Plan) -> Records:
     """Train, submit or only print the runs. Searches first choose the values that are `tune`."""
     if not plan.runs:
         return Records(0, plan.parts)
-    from rich.console import Console
-
-    from distsgd.runner.launchers.launch import dry_run, run_all
-
     if any(is_open(run.config) for run in plan.runs):
         return _tune_and_launch(plan)
     console = Console(highlight=False)
@@ -70,13 +73,6 @@ def launch(plan: Plan) -> Records:
 
 
 def _tune_and_launch(plan: Plan) -> Records:
-    from rich.console import Console
-
-    from distsgd.runner.commands.tuning import run_to_the_end, tune
-    from distsgd.runner.launchers.launch import dry_run
-    from distsgd.runner.plan.lines import plan_lines
-    from distsgd.runner.tuning.search import searches_of
-
     searches = searches_of(run for run in plan.runs if is_open(run.config))
     if (status := tune(searches, plan.request)) >= 128:
         return Records(status, [], searches)
@@ -103,12 +99,6 @@ def report(plan: Plan, records: Records) -> None:
 
 
 def _report(plan: Plan, records: Records) -> None:
-    from distsgd.runner.commands.tuning import show_searches
-    from distsgd.runner.studies import missing
-    from distsgd.runner.studies.figure_files import file_suffix
-    from distsgd.runner.studies.of_sweep import study_of
-    from distsgd.runner.studies.study_runs import show, unfinished
-
     narrowing = catalogue.narrowing(plan.request)
     studies = plan.studies or [(study_of(plan.request, [each.cells[0] for each in records.searches]), "")]
     without_rate = {run.folder for search in records.searches if not search.best for run in search.cells}

@@ -6,6 +6,7 @@ from typing import Annotated
 import typer
 
 from distsgd.runner.commands.options import option, user_errors
+lazy from distsgd.core.meeting.serving import serve_until_stopped
 
 
 @user_errors()
@@ -17,6 +18,4 @@ def serve(
 
     Start it on a machine that is not preempted, with the workers' DISTSGD_SECRET. They then use tcp://HOST:PORT.
     """
-    from distsgd.core.meeting.serving import serve_until_stopped
-
     serve_until_stopped(address, folder)

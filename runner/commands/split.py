@@ -1,9 +1,11 @@
 """`experiments split`."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
+lazy import torch
+lazy from numpy.typing import NDArray
 
 from distsgd.runner.commands import options
 from distsgd.runner.data.files import notes
@@ -16,9 +18,11 @@ from distsgd.runner.request.compose import compose
 from distsgd.runner.request.parsing import parse_settings
 from distsgd.runner.settings.identity import chosen
 from distsgd.runner.settings.schema import Config
-
-if TYPE_CHECKING:
-    from numpy.typing import NDArray
+lazy from distsgd.runner import data
+lazy from distsgd.runner.configuration.resolve import resolve
+lazy from distsgd.runner.configuration.samplers import sampler_of
+lazy from distsgd.runner.configuration.tuning import make_provisional
+lazy from distsgd.runner.data.splits import as_classes
 
 DEFAULT = Path("results/figures/split.png")
 MOST_CELLS = 10_000_000  # workers times classes
@@ -34,9 +38,6 @@ def split(
     It takes the settings of run-experiment, and trains nothing. A sweep gets one panel for each split, and an
     output that ends in .csv gets the numbers. Example: experiments split sampling=dirichlet alpha=0.1,1 nodes=16
     """
-    from distsgd.runner.configuration.resolve import resolve
-    from distsgd.runner.configuration.tuning import make_provisional
-
     require(
         output.suffix in (".png", ".pdf", ".svg", ".csv"), "--output", output, "must end in .png, .pdf, .svg or .csv"
     )
@@ -68,14 +69,8 @@ def split(
         typer.echo(output)
 
 
-def _counts(config: Config) -> "NDArray[Any]":
+def _counts(config: Config) -> NDArray[Any]:
     """Count the samples of each worker and class."""
-    import torch
-
-    from distsgd.runner import data
-    from distsgd.runner.configuration.samplers import sampler_of
-    from distsgd.runner.data.splits import as_classes
-
     require(not (config.timing_only or config.is_analytic), "problem", config.choices["problem"], "has no samples")
     labels = data.prepare(config.dataset).train_labels
     shards = getattr(sampler_of(config, labels), "shards", None)

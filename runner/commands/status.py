@@ -23,6 +23,7 @@ from distsgd.runner.runs.metrics import duration, score_key
 from distsgd.runner.runs.order import natural_order, shorten
 from distsgd.runner.runs.run import ACTIVE, Run
 from distsgd.runner.runs.throughput import speed_so_far
+lazy from distsgd.runner.launchers import jobs
 
 TAIL_BYTES = 4096  # enough for more than ten rows
 IN_TITLE = ("algorithm", "nodes", "gpus_per_node", "seed", "experiment", "launcher", "results_dir")
@@ -154,8 +155,6 @@ def first_rank(run: Run) -> int | None:
 
 
 def job_log(run: Run) -> Path | None:
-    from distsgd.runner.launchers import jobs
-
     return jobs.errors(run.folder, job) if (job := jobs.of(run.folder)) else None
 
 

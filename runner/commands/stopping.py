@@ -64,9 +64,3 @@ def cancel(chosen: Mapping[Path, Row]) -> list[str]:
                 write_json(RunFolder(folder).state_file, state)
             raise
     return lines
-
-
-def resubmit(runs: Sequence[Run], results_dir: Path) -> int:
-    from distsgd.runner.commands import resubmitting  # late, because it is slow to import
-
-    return resubmitting.resubmit(runs, results_dir)

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import typer
+lazy from omegaconf import OmegaConf
 
 from distsgd.algorithms.topology import MOST_WORKERS, describe
 from distsgd.core.conf import names
@@ -15,6 +16,8 @@ from distsgd.runner.commands.options import option, user_errors
 from distsgd.runner.errors import require
 from distsgd.runner.request.request import Request
 from distsgd.runner.runs.order import unknown_name
+lazy from distsgd.core.conf.graphs import check_size, make_schedule, topologies_in
+lazy from distsgd.core.graphs.weights import disconnection
 
 WORKERS = 8  # of a graph that has no size of its own
 
@@ -43,9 +46,6 @@ def topology(
     name = name.removeprefix("topology=")
     folders = Request.of([] if config_dir is None else [f"--config-dir={config_dir}"]).option_folders()
     node = _changed(_node(name, folders), option or [])
-    from distsgd.core.conf.graphs import check_size, make_schedule, topologies_in
-    from distsgd.core.graphs.weights import disconnection
-
     if str(Path.cwd()) not in sys.path:
         sys.path.append(str(Path.cwd()))  # the user's code may be in the current directory
     name = file_name(node) if is_file(node) else name
@@ -67,8 +67,6 @@ def _node(name: str, folders: list[Path]) -> Node:
 
 
 def _changed(node: Node, settings: list[str]) -> Any:
-    from omegaconf import OmegaConf
-
     for setting in settings:
         require("=" in setting, "--option", setting, "must be KEY=VALUE, such as peers=3")
     changes = OmegaConf.from_dotlist([setting.removeprefix("topology.") for setting in settings])

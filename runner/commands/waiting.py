@@ -7,6 +7,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+lazy from rich.console import Console
+lazy from rich.progress import BarColumn, Progress, TextColumn
+lazy from rich.table import Column
+
 from distsgd.runner.commands.options import ASK_SLURM_S, settled
 from distsgd.runner.commands.status import EXPLAINED, UNDER_WAY, describe, for_people, summary
 from distsgd.runner.launchers.queue import Job
@@ -91,10 +95,6 @@ class Bars(View):
 
 @contextlib.contextmanager
 def _bars() -> Iterator[View]:
-    from rich.console import Console
-    from rich.progress import BarColumn, Progress, TextColumn
-    from rich.table import Column
-
     console = Console(highlight=False)
     title = TextColumn("{task.description}", markup=False, table_column=Column(no_wrap=True, ratio=1))  # is cut first
     bar = [BarColumn(bar_width=16)] if console.width >= WIDE else []

@@ -38,11 +38,6 @@ def try_algorithm(config: Config, **changes: int) -> object | None:
         return None
 
 
-def can_meet_every(config: Config, interval: int) -> bool:
-    """Return whether the method's other settings allow this `period`."""
-    return try_algorithm(config, period=interval) is not None
-
-
 @dataclass
 class Asked:
     """The time per step of one method on one cluster, as a function of the bandwidth between nodes."""

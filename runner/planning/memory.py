@@ -8,7 +8,7 @@ takes the closest counted case, replaces that part, and adds the optimizer's sta
 import csv
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
@@ -67,7 +67,7 @@ class Footprint:
     movable: float = 0.0  # the sizes that offload=true would move to the host
     elastic: float = 0.0  # the sizes that surviving failures would add
     is_rough: bool = False  # the method or its compression is the user's own, and was never counted
-    frozen_bytes: float = field(default=0.0, kw_only=True)
+    frozen_bytes: float = 0.0
 
     @property
     def nbytes(self) -> float:
@@ -113,9 +113,7 @@ def footprint(config: Config, interval: int | None = None, optimizer: float | No
     is_rough, frozen = not (is_counted and knows_compression), config.cost.get("frozen_bytes") or 0
     is_size = isinstance(frozen, int | float) and 0 <= frozen < math.inf
     require(is_size, "cost.frozen_bytes", frozen, "must be a number of bytes, such as 14e9")
-    return Footprint(
-        config.cost["message_bytes"], _rounded_up(sizes), movable, row.elastic, is_rough, frozen_bytes=frozen
-    )
+    return Footprint(config.cost["message_bytes"], _rounded_up(sizes), movable, row.elastic, is_rough, frozen)
 
 
 def _closest(algorithm: object, name: str) -> tuple[Counted, bool]:

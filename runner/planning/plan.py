@@ -1,12 +1,14 @@
 """Compares the speed of methods on a cluster, in a table and a figure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy import matplotlib as mpl
+lazy from matplotlib.figure import Figure
+lazy from matplotlib.ticker import FuncFormatter
 
 from distsgd.core.conf.build import targets
 from distsgd.errors import ConfigError, as_typed
@@ -17,16 +19,15 @@ from distsgd.runner.cluster.doubling import vectors_sent
 from distsgd.runner.configuration.code_fingerprint import own_targets
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.planning import memory
-from distsgd.runner.planning.clock import GRID, Asked, can_meet_every, has_interval, try_algorithm
+from distsgd.runner.planning.clock import GRID, Asked, has_interval, try_algorithm
 from distsgd.runner.planning.jobs import job_of
 from distsgd.runner.planning.methods import on_cluster
 from distsgd.runner.planning.surviving import Hazard, Outlook, better, restarting
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.request.request import Request
 from distsgd.runner.settings.schema import Config
-
-if TYPE_CHECKING:
-    from matplotlib.figure import Figure
+lazy from distsgd.runner.report.labels import Labels
+lazy from distsgd.runner.report.looks import STYLE, add_legend, let_all_show
 
 SHARES = (0.5, 0.8, 0.9, 0.95, 0.99)  # the table gives the bandwidth needed to compute for these shares of the time
 TARGET = 0.9  # the share that the figure and the advice on intervals aim for
@@ -55,9 +56,9 @@ class Way:
     fixed: list[str] = field(default_factory=list)  # the methods whose interval `--intervals` does not change
     outlook: Outlook | None = None  # under failures, if the plan has any
     restart: Outlook | None = None  # the same with checkpoints alone
-    footprints: dict[str, memory.Footprint] = field(default_factory=dict, kw_only=True)  # by name
-    gpu_bytes: float | None = field(default=None, kw_only=True)  # the memory that they may take
-    variant: str = field(default="", kw_only=True)  # what the plan has set for this row only, such as a compression
+    footprints: dict[str, memory.Footprint] = field(default_factory=dict)  # by name
+    gpu_bytes: float | None = None  # the memory that they may take
+    variant: str = ""  # what the plan has set for this row only, such as a compression
 
     @property
     def fitting(self) -> list[str]:
@@ -136,7 +137,7 @@ def ways(
             name, period_key = f"{name} after its switch", f"algorithm.{part}.period"
             config = config | {"algorithm": {"worker": config.algorithm.get("worker"), **config.algorithm[part]}}
         for interval in intervals if has_interval(config) and period_key not in config.typed else (None,):
-            if interval is not None and not can_meet_every(config, interval):
+            if interval is not None and try_algorithm(config, period=interval) is None:
                 refusals.setdefault(f"--intervals {interval}", []).append(name)
                 continue
             asked = Asked(config, interval)
@@ -345,13 +346,6 @@ def _coincide(one: Way, other: Way) -> bool:
 
 def figure(ways: Sequence[Way], title: str) -> Figure:
     """Plot the share of the time spent computing against the bandwidth, with one line per row of the plan."""
-    import matplotlib as mpl
-    from matplotlib.figure import Figure
-    from matplotlib.ticker import FuncFormatter
-
-    from distsgd.runner.report.labels import Labels
-    from distsgd.runner.report.looks import STYLE, add_legend, let_all_show
-
     baseline = [way for way in ways[1:] if BASELINE in way.names and not way.variant]
     others = sorted((way for way in ways[1:] if way not in baseline), key=lambda way: way.asked.needed(TARGET))
     if len(ways) > LINES:

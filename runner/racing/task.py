@@ -2,7 +2,7 @@
 
 import json
 import math
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import NamedTuple
 
@@ -71,9 +71,8 @@ class Task:
     config: Config  # of `raced`
     parameters: int  # of the raced model
     is_replaced: bool  # the raced model is not the one that the user named
-    pretrained_optimizer: Node | None = field(default=None, kw_only=True)  # of the real run, if that fine-tunes
-    # in its training data, which has the model's own tokens
-    pretrained_samples: int | None = field(default=None, kw_only=True)
+    pretrained_optimizer: Node | None = None  # of the real run, if that fine-tunes
+    pretrained_samples: int | None = None  # in its training data, which has the model's own tokens
 
     @property
     def typed(self) -> Request:
@@ -214,9 +213,7 @@ def make_task(given: Request, cost: Request, only_raced: Request) -> Task:
     config = resolve(composed(raced))
     raced = raced.with_values({"batch_size": config.batch_size})  # its default depends on the number of machines
     parameters = _parameters(make_model(config, prepare(config.dataset)))
-    return Task(
-        given, cost, raced, config, parameters, is_replaced, pretrained_optimizer=optimizer, pretrained_samples=samples
-    )
+    return Task(given, cost, raced, config, parameters, is_replaced, optimizer, samples)
 
 
 def _size(model: torch.nn.Module) -> int:

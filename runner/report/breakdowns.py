@@ -1,24 +1,26 @@
 """The figures that divide a whole into parts: an epoch's time by activity, and the updates by their staleness."""
 
-from typing import TYPE_CHECKING, Any
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any
 
-from distsgd.runner.report import captions, frames, staleness
-from distsgd.runner.report.derived import column_of
+lazy from matplotlib.figure import Figure
+
+from distsgd.runner.report import captions, frames
+from distsgd.runner.report.derived import Frame, column_of
 from distsgd.runner.report.labels import Labels
 from distsgd.runner.report.looks import HEADROOM, completed, panels_of, whole_ticks, write_in_corner
 from distsgd.runner.report.naming import for_a_figure
 from distsgd.runner.report.quantities import Quantity
 from distsgd.runner.report.sheets import Sheet
-from distsgd.runner.runs.order import grouped
-
-if TYPE_CHECKING:
-    from matplotlib.figure import Figure
+from distsgd.runner.runs.files import Row
+from distsgd.runner.runs.order import Key, grouped
 
 SPLIT = {"compute_share": "computing", "wait_share": "waiting for communication", "data_share": "waiting for data"}
 _SPLIT_LOOKS = (("#0072B2", ""), ("#E69F00", "///"), ("#999999", "..."))  # hatched for printing without colour
 
 
-def draw_time_split(sheet: Sheet, quantity: Quantity) -> "Figure":
+def draw_time_split(sheet: Sheet, quantity: Quantity) -> Figure:
     """Draw the parts of an epoch's time as stacked bars against nodes, with one panel per method."""
     frame = sheet.frame
     frames.check_values("--y", [quantity.key, *SPLIT], frame)
@@ -48,10 +50,10 @@ def draw_time_split(sheet: Sheet, quantity: Quantity) -> "Figure":
     return completed(figure, quantity.label, caption)
 
 
-def draw_staleness(sheet: Sheet) -> "Figure":
+def draw_staleness(sheet: Sheet) -> Figure:
     """Draw a histogram of the age of updates for each method."""
     frame, keys = sheet.frame, sheet.keys
-    if not (histograms := staleness.folded(frame, keys)):
+    if not (histograms := staleness_of(frame, keys)):
         raise LookupError("none of these runs has recorded a staleness; asynchronous and overlapped methods do")
     drawn = {line: counts for line, counts in histograms.items() if max(counts) > 0} or histograms
     labels = sheet.labels(list(drawn))
@@ -66,7 +68,7 @@ def draw_staleness(sheet: Sheet) -> "Figure":
         for line in lines:
             counts = drawn[line]
             look = labels.look(line)
-            mean = f"mean {staleness.mean(counts):.3g}"
+            mean = f"mean {mean_age(counts):.3g}"
             label = labels.text(line) if sheet.panels else f"{labels.text(line)}: {mean}"
             shares = [100 * counts[age] / counts.total() for age in range(max(counts) + 1)]
             edges = [age - 0.5 for age in range(len(shares) + 1)]
@@ -79,3 +81,18 @@ def draw_staleness(sheet: Sheet) -> "Figure":
         whole_ticks(axis)
     axes[0].set_ylim(0, None)
     return completed(figure, "updates (%)", caption)
+
+
+def staleness_of(frame: Frame, keys: Sequence[str]) -> dict[Key, Counter[int]]:
+    """Add up the histograms of the runs that agree in `keys`. A summary has age:count pairs, such as "0:120,1:30"."""
+
+    def counts(row: Row) -> Counter[int]:
+        pairs = (pair.split(":") for pair in row["staleness"].split(",") if pair)
+        return Counter({int(age): int(count) for age, count in pairs})
+
+    groups = grouped((row for row in frame if row.get("staleness")), keys)
+    return {key: sum(map(counts, rows), Counter[int]()) for key, rows in groups.items()}
+
+
+def mean_age(counts: Counter[int]) -> float:
+    return sum(age * count for age, count in counts.items()) / counts.total()

@@ -13,7 +13,7 @@ from distsgd.runner.runs.metrics import TO_A_TARGET
 from distsgd.runner.runs.run import Run
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(frozen=True)
 class TableOptions:
     """Each field is an option of `experiments table`."""
 

@@ -3,8 +3,10 @@
 import itertools
 import math
 from collections.abc import Sequence
-from dataclasses import KW_ONLY, dataclass, replace
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
+
+lazy import numpy as np
 
 from distsgd.runner.report.formats import csv_lines
 from distsgd.runner.runs import own_values
@@ -42,7 +44,6 @@ class Curve:
     runs: int
     diverged: int
     bytes_estimated: bool = False  # whether a run recorded only its total bytes
-    _: KW_ONLY
     steps_per_epoch: float = 0.0
     tails: Sequence["Curve"] = ()  # the mean ends with the shortest run; these are the rests of the longer ones
 
@@ -95,13 +96,11 @@ def _with_tails(key: Key, runs: list[Row], value: str) -> Curve:
     mean = _average(key, runs, value)
     end = mean.epoch[-1]
     longer = [run for run in runs if run["rows"][-1]["epoch"] > end] if any(map(_last_step, runs)) else []
-    tails = [_average(key, [run], value, since=end) for run in longer]
-    return replace(mean, tails=tails)
+    return replace(mean, tails=[_average(key, [run], value, since=end) for run in longer])
 
 
 def _average(key: Key, runs: list[Row], value: str, since: float = -math.inf) -> Curve:
     """Interpolate each run linearly at the epochs of all runs, within the range that they all cover."""
-    import numpy as np
 
     def column(rows: list[Row], name: str) -> list[float]:
         return [_finite_or_nan(row.get(name)) for row in rows]

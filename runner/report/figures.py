@@ -4,7 +4,10 @@ import io
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy import matplotlib as mpl
+lazy from matplotlib.figure import Figure
 
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.report import frames, tables
@@ -26,9 +29,6 @@ from distsgd.runner.runs.metrics import TO_A_TARGET, over_a_run
 from distsgd.runner.runs.order import unknown_name
 from distsgd.runner.runs.run import Run
 
-if TYPE_CHECKING:
-    from matplotlib.figure import Figure
-
 X_AXES = (*SO_FAR, "nodes", "staleness")  # and any other setting
 
 
@@ -43,14 +43,12 @@ def draw(
     panels: Sequence[str] | None = None,
     target: frames.Target | None = None,
     theme: Theme | None = None,
-) -> "tuple[Figure, str, list[str]]":
+) -> tuple[Figure, str, list[str]]:
     """Draw the finished runs. Return the figure, a name for its file, and what could not be read.
 
     The arguments are the options of `experiments plot`. Figures with the same `theme` have the same names and colours.
     Raise LookupError if there is nothing to draw.
     """
-    import matplotlib as mpl
-
     check_axes(x, y, own_values.names_in(run.summary for run in runs))
     require(not ends or x in SO_FAR, "--ends", ..., "plots final scores against a cost", f"add --x {', '.join(SO_FAR)}")
     require(target is not None or y not in TO_A_TARGET, "--y", y, "needs a target", "add one, such as --target 0.8")
@@ -126,10 +124,8 @@ def check_axes(x: str | None, y: str | None, recorded: Sequence[str] = ()) -> No
         raise ConfigError("--y", y, problem, "draw it with --x nodes, or against another setting")
 
 
-def rendered(figure: "Figure", form: str, caption: str = "", **settings: Any) -> bytes:
+def rendered(figure: Figure, form: str, caption: str = "", **settings: Any) -> bytes:
     """Render the figure as png, pdf or svg, with the caption in its metadata. `settings` are matplotlib's rcParams."""
-    import matplotlib as mpl
-
     undated = {"svg": {"Date": None}, "pdf": {"CreationDate": None}}.get(form, {})  # same figure, same bytes
     description = {"Subject" if form == "pdf" else "Description": caption} if caption else {}
     out = io.BytesIO()
@@ -139,6 +135,6 @@ def rendered(figure: "Figure", form: str, caption: str = "", **settings: Any) ->
     return out.getvalue()
 
 
-def save(figure: "Figure", path: Path, caption: str = "") -> None:
+def save(figure: Figure, path: Path, caption: str = "") -> None:
     """Write the figure in the format of the path's suffix."""
     write_output(path, rendered(figure, path.suffix[1:], caption))

@@ -4,7 +4,11 @@ import math
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy from matplotlib.axes import Axes
+lazy from matplotlib.figure import Figure
+lazy from matplotlib.ticker import EngFormatter, LogLocator
 
 from distsgd.runner.report import captions, frames
 from distsgd.runner.report.derived import column_of
@@ -17,12 +21,8 @@ from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.metrics import TO_A_TARGET, header_of, metric_of
 from distsgd.runner.runs.order import Key, grouped
 
-if TYPE_CHECKING:
-    from matplotlib.axes import Axes
-    from matplotlib.figure import Figure
 
-
-def draw_final_values(sheet: Sheet, quantity: Quantity, x: str, marks: Sequence[Mark], is_timing: bool) -> "Figure":
+def draw_final_values(sheet: Sheet, quantity: Quantity, x: str, marks: Sequence[Mark], is_timing: bool) -> Figure:
     """Draw the mean over seeds against the setting `x`. `is_timing` says that the value does not depend on learning."""
     value, all_runs = quantity.key, sheet.frame
     frames.check_values("--y", [value], all_runs)
@@ -44,7 +44,8 @@ def draw_final_values(sheet: Sheet, quantity: Quantity, x: str, marks: Sequence[
     is_real = all(run["clock"] == "wall" for run in frame)  # a real cluster may be smaller than any in the paper
     sizes = column_of(frame, "nodes")
     marks = [mark for mark in marks if x == "nodes" and (is_real or mark.nodes in sizes) and mark.line_among([*points])]
-    are_apart = bool(marks) and not is_timing and any(run["dataset"] != "imagenet" for run in frame)
+    has_other_task = any(run["dataset"] != "imagenet" for run in frame)  # than the published scores
+    are_apart = bool(marks) and not is_timing and has_other_task
 
     def belongs(mark: Mark, lines: Sequence[Key]) -> bool:
         alike = [line for line in lines if are_apart or mark.cost is None or {mark.cost, None} & costs[line]]
@@ -105,7 +106,7 @@ def _kind_of(value: str, is_timing: bool) -> str:
 
 
 def _draw_means(
-    axis: "Axes", places: Sequence[float], points: Sequence[Row], quantity: Quantity, label: str, look: dict[str, Any]
+    axis: Axes, places: Sequence[float], points: Sequence[Row], quantity: Quantity, label: str, look: dict[str, Any]
 ) -> None:
     """Draw a line with its bars. It has a gap where a mean is not finite."""
     value = quantity.key
@@ -117,7 +118,7 @@ def _draw_means(
     axis.vlines(places, heights("low"), heights("high"), color=look["color"], linewidth=1, alpha=0.6)
 
 
-def _draw_cross(axis: "Axes", place: float, row: int, count: str, colour: str) -> None:
+def _draw_cross(axis: Axes, place: float, row: int, count: str, colour: str) -> None:
     """Write a cross and a count of runs at the top of the panel, below `row` others."""
     style: dict[str, Any] = {"color": colour, "fontsize": 7, "ha": "center", "va": "top"}
     axis.annotate(f"×{count}", (place, 1), (0, -9 * row), ("data", "axes fraction"), "offset points", **style)
@@ -125,11 +126,9 @@ def _draw_cross(axis: "Axes", place: float, row: int, count: str, colour: str) -
 
 
 def _scale_y(
-    axis: "Axes", sharing: "Sequence[Axes]", quantity: Quantity, sheet: Sheet, setting: SettingAxis, is_cost: bool
+    axis: Axes, sharing: Sequence[Axes], quantity: Quantity, sheet: Sheet, setting: SettingAxis, is_cost: bool
 ) -> None:
     """Choose the scale of a y axis from the panels that share it and are drawn so far."""
-    from matplotlib.ticker import EngFormatter, LogLocator
-
     ends = [end for each in sharing if each.lines for end in each.dataLim.intervaly if math.isfinite(end)] or [0.0]
     lowest, highest = min(ends), max(ends)
     headroom = 2 * HEADROOM if any(each.texts for each in sharing) else HEADROOM

@@ -7,8 +7,12 @@ import math
 import re
 import textwrap
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import KW_ONLY, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
+
+lazy from rich import get_console
+lazy from rich.cells import cell_len
+lazy from rich.text import Text
 
 from distsgd.runner.errors import require
 from distsgd.runner.report import tex
@@ -37,7 +41,6 @@ class Column:
     redundant: bool = False  # left out of CSV and JSON
     wraps: bool = False  # holds sentences, which get the width that the other columns leave
     spare: int = 0  # a narrow terminal hides the columns with the highest number first
-    _: KW_ONLY
     names_row: bool = False  # holds a setting that tells the rows apart
     parts: tuple[tuple[str, str], ...] = ()  # in a grid: a label that users can type, and its part of the header
 
@@ -54,7 +57,6 @@ class Cell:
     value: float | str | None
     std: float | None = None
     n: int | None = None
-    _: KW_ONLY
     name: str | None = None  # what readers see instead of the value
     is_best: bool = field(default=False, compare=False)
     run: Row | None = field(default=None, compare=False, repr=False)  # one of the runs behind a mean
@@ -66,12 +68,11 @@ class Table:
     columns: list[Column]
     rows: list[list[Cell]]
     notes: list[str] = field(default_factory=list)
-    _: KW_ONLY
     settings: list[Row] = field(default_factory=list)  # of each row: more columns, only for CSV and JSON
     basic: Sequence[str] = ()  # the keys that `settings` always has, so that a CSV without rows has them too
     about_best: str = ""  # the note of a format that marks the best values
 
-    def sorted_by(self, keys: str) -> "Table":
+    def sorted_by(self, keys: str) -> Table:
         """Sort by comma-separated columns, lowest first. Accuracies and `speedup_over_one` come highest first."""
         known, indices = [column.key for column in self.columns], []
         for wanted in map(str.strip, keys.split(",")):
@@ -86,13 +87,13 @@ class Table:
 
         return self.in_order([[rank(row[i].value, self.columns[i]) for i in indices] for row in self.rows])
 
-    def in_order(self, ranks: Sequence[Any]) -> "Table":
+    def in_order(self, ranks: Sequence[Any]) -> Table:
         """Sort the rows by their ranks."""
         order = sorted(range(len(self.rows)), key=ranks.__getitem__)
         settings = [self.settings[i] for i in order] if self.settings else []
         return replace(self, rows=[self.rows[i] for i in order], settings=settings)
 
-    def without_empty_columns(self) -> "Table":
+    def without_empty_columns(self) -> Table:
         """Leave out the columns in which no row has a value. A table without any value stays as it is."""
         texts = self.texts()
         kept = [i for i in range(len(self.columns)) if any(row[i] not in ("", "–") for row in texts)]
@@ -289,9 +290,6 @@ def _fit(text: str, size: int, wrap: bool) -> list[str]:
         return [text]
     if _SINGLE_WIDTH.fullmatch(text):
         return textwrap.wrap(text, size) if wrap else [text[: size - 1] + "…"]
-    from rich import get_console
-    from rich.text import Text
-
     lines = Text(text).wrap(get_console(), size, overflow="fold" if wrap else "ellipsis", no_wrap=not wrap)
     return [line.plain.rstrip() for line in lines]
 
@@ -300,8 +298,6 @@ def _width(text: str) -> int:
     """Return the width on a terminal. East Asian characters count twice, and combining accents do not count."""
     if _SINGLE_WIDTH.fullmatch(text):
         return len(text)
-    from rich.cells import cell_len
-
     return cell_len(text)
 
 

@@ -156,7 +156,6 @@ def with_spent_to(frame: Frame, target: Target) -> tuple[Frame, list[str]]:
         run = row["run"]
         kind = run.values.get("judged_by") or "top1"
         score = target.get(kind) if isinstance(target, Mapping) else target
-        row |= dict.fromkeys(sorted(TO_A_TARGET))
         if score is not None and has_finished(row) and not run.timing_only:
             spent, problem = curves.costs_of_target(run, score)
             row |= spent

@@ -1,7 +1,10 @@
 """The figure of learning curves: a score against epochs, steps, tokens, bytes or time."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy from matplotlib.axes import Axes
+lazy from matplotlib.figure import Figure
 
 from distsgd.runner.report import captions, frames
 from distsgd.runner.report.curves import Curve, as_trained, mean_curves
@@ -21,15 +24,11 @@ from distsgd.runner.report.sheets import Sheet
 from distsgd.runner.report.trade import SO_FAR
 from distsgd.runner.runs.order import Key, grouped
 
-if TYPE_CHECKING:
-    from matplotlib.axes import Axes
-    from matplotlib.figure import Figure
-
 _TAILS = "A mean ends with its shortest run, and thin lines continue the longer ones."
 _MOST_GROWTH = 100  # a logarithmic axis ends at this multiple of the first loss, because a diverging one has no limit
 
 
-def draw_curves(sheet: Sheet, quantity: Quantity, against: Sequence[str]) -> "tuple[Figure, list[str]]":
+def draw_curves(sheet: Sheet, quantity: Quantity, against: Sequence[str]) -> tuple[Figure, list[str]]:
     """Draw the mean over seeds, with panels for each x axis. Also return what could not be read."""
     frame, keys = sheet.frame, sheet.keys
     curves, problems = mean_curves(frame, keys, quantity.key)
@@ -51,8 +50,8 @@ def draw_curves(sheet: Sheet, quantity: Quantity, against: Sequence[str]) -> "tu
     for axis, (x, suffix, lines) in zip(axes, panels, strict=True):
         axis.set_title(sheet.title(lines[0], costs.get(lines[0], "")), fontsize=9)
         drawn = [curve for curve in curves if curve.key in lines]
-        alike = {curve.key for curve in curves} if costs else {*_of_the_same_kind(panels, x, suffix)}
-        spent = _Spent(x, sheet, [curve for curve in curves if curve.key in alike])
+        alike = {line for panel in panels if panel[:2] == (x, suffix) for line in panel[2]}
+        spent = _Spent(x, sheet, [curve for curve in curves if costs or curve.key in alike])
         for curve in drawn:
             _draw_curve(axis, curve, spent, quantity.scale, labels, is_alone=not sheet.panels)
         spent.label(axis, suffix)
@@ -68,10 +67,6 @@ def _panels(sheet: Sheet, against: Sequence[str], has_costs: bool) -> list[tuple
         for suffix, lines in captions.split_panels(sheet.frame, sheet.keys, "time" if has_costs else x).items():
             panels += [(x, "" if has_costs else suffix, own) for own in sheet.split(lines)]
     return panels
-
-
-def _of_the_same_kind(panels: Sequence[tuple[str, str, list[Key]]], x: str, suffix: str) -> list[Key]:
-    return [line for panel in panels if panel[:2] == (x, suffix) for line in panel[2]]
 
 
 class _Spent:
@@ -96,7 +91,7 @@ class _Spent:
             return curve.epoch * (curve.steps_per_epoch if self.x == "step" else self.tokens_per_epoch[curve.key])
         return curve.time_s / self.divisor if self.x == "time" else getattr(curve, self.x)
 
-    def label(self, axis: "Axes", suffix: str) -> None:
+    def label(self, axis: Axes, suffix: str) -> None:
         _, label, unit = SO_FAR[self.x]
         time_unit = "s" if self.divisor == 1 else "h"
         axis.set_xlabel(f"{label} ({time_unit}){suffix}" if self.x == "time" else label + suffix)
@@ -108,7 +103,7 @@ class _Spent:
             axis.set_xlim(left=0)
 
 
-def _draw_curve(axis: "Axes", curve: Curve, spent: _Spent, scale: float, labels: Labels, is_alone: bool) -> None:
+def _draw_curve(axis: Axes, curve: Curve, spent: _Spent, scale: float, labels: Labels, is_alone: bool) -> None:
     """Draw a mean with its band. If the legend serves several panels, the panel itself says what has diverged."""
     look = labels.look(curve.key, len(curve.epoch))
     label = labels.text(curve.key)
@@ -125,7 +120,7 @@ def _draw_curve(axis: "Axes", curve: Curve, spent: _Spent, scale: float, labels:
         axis.plot(spent.of(tail), tail.mean * scale, color=look["color"], linestyle=look["linestyle"], linewidth=0.6)
 
 
-def _scale_y(axis: "Axes", curves: Sequence[Curve], quantity: Quantity, sheet: Sheet, is_last: bool) -> None:
+def _scale_y(axis: Axes, curves: Sequence[Curve], quantity: Quantity, sheet: Sheet, is_last: bool) -> None:
     """Choose the scale and the top of a y axis. A shared one must wait until the last panel is drawn."""
     if sheet.shares_y and not is_last:
         return

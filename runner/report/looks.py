@@ -5,16 +5,20 @@ import math
 import re
 import warnings
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
+
+lazy import numpy as np
+lazy from matplotlib.axes import Axes
+lazy from matplotlib.figure import Figure
+lazy from matplotlib.font_manager import FontProperties
+lazy from matplotlib.legend_handler import HandlerTuple
+lazy from matplotlib.textpath import text_to_path
+lazy from matplotlib.ticker import EngFormatter, FuncFormatter, LogLocator, MaxNLocator, NullFormatter
 
 from distsgd.runner.errors import require
 from distsgd.runner.report.labels import Labels
 from distsgd.runner.report.marks import PUBLISHED
 from distsgd.runner.report.naming import for_a_figure, word_by_word
-
-if TYPE_CHECKING:
-    from matplotlib.axes import Axes
-    from matplotlib.figure import Figure
 
 STYLE: dict[Any, Any] = {
     "font.size": 9,
@@ -49,9 +53,7 @@ AS_WIDE_AS_BOLD = 13  # bold 11-point text is as wide as regular text of this si
 
 def panels_of(
     count: int, labels: Labels, title: str, caption: str, sharey: bool = True, per_row: int = 4
-) -> "tuple[Figure, list[Axes]]":
-    from matplotlib.figure import Figure
-
+) -> tuple[Figure, list[Axes]]:
     require(count <= MOST_PANELS, f"{count} panels", ..., "more than can be read", "select fewer with --where")
     columns = min(count, per_row)
     height = -(-count // columns)
@@ -67,10 +69,8 @@ def panels_of(
     return figure, axes[:count]
 
 
-def show_spent(axis: "Axes", unit: str | None, logarithmic: bool) -> None:
+def show_spent(axis: Axes, unit: str | None, logarithmic: bool) -> None:
     """Format an x axis of time, bytes or tokens. Pass no unit if the axis label has it. A log axis hides zeros."""
-    from matplotlib.ticker import EngFormatter, FuncFormatter, LogLocator, MaxNLocator, NullFormatter
-
     if logarithmic:
         axis.set_xscale("log", nonpositive="mask")
         axis.xaxis.set_minor_formatter(NullFormatter())
@@ -83,19 +83,17 @@ def show_spent(axis: "Axes", unit: str | None, logarithmic: bool) -> None:
     axis.xaxis.set_major_formatter(plain if unit in ("s", None) else EngFormatter(unit=unit))
 
 
-def whole_ticks(axis: "Axes") -> None:
-    from matplotlib.ticker import MaxNLocator
-
+def whole_ticks(axis: Axes) -> None:
     axis.xaxis.set_major_locator(MaxNLocator(integer=True))
 
 
-def write_in_corner(axis: "Axes", text: str, colour: str) -> None:
+def write_in_corner(axis: Axes, text: str, colour: str) -> None:
     """Write a remark about a line into the upper right corner of its panel, below earlier remarks."""
     look: dict[str, Any] = {"color": colour, "fontsize": 7, "ha": "right", "va": "top"}
     axis.annotate(text, (1, 1), (0, -9 * len(axis.texts)), "axes fraction", "offset points", **look)
 
 
-def completed(figure: "Figure", y_label: str, caption: str) -> "Figure":
+def completed(figure: Figure, y_label: str, caption: str) -> Figure:
     """Label the first y axis, and add the legend and the caption."""
     figure.axes[0].set_ylabel(y_label)
     for axis in figure.axes:
@@ -106,10 +104,8 @@ def completed(figure: "Figure", y_label: str, caption: str) -> "Figure":
     return figure
 
 
-def let_all_show(axis: "Axes") -> None:
+def let_all_show(axis: Axes) -> None:
     """Widen each line that others hide completely, so that it shows on both sides. Call this after scaling the axes."""
-    import numpy as np
-
     axis.autoscale_view()
     lines = [line for line in axis.lines if line.get_linestyle() != "None"]
     to_panel = axis.transData + axis.transAxes.inverted()
@@ -124,7 +120,7 @@ def let_all_show(axis: "Axes") -> None:
             line.set(linewidth=width, alpha=0.5, solid_capstyle="butt")
 
 
-def fill_title(figure: "Figure", title: str) -> str:
+def fill_title(figure: Figure, title: str) -> str:
     """Wrap a title to the figure's width. Break it after its colon if that needs no extra line."""
     width = float(figure.get_figwidth())
     choices = (_fill(text, width, AS_WIDE_AS_BOLD) for text in (title.replace(": ", ":\n", 1), title))
@@ -138,7 +134,7 @@ class Wording(NamedTuple):
     names: Mapping[str, str]  # of the legend's entries, by the labels of their lines
 
 
-def wording_of(figure: "Figure") -> Wording | None:
+def wording_of(figure: Figure) -> Wording | None:
     """Return what `add_legend` has written, or None if the figure has its own kind of legend."""
     return vars(figure).get("wording")
 
@@ -150,20 +146,15 @@ def font_points(width: float) -> int:
 
 def text_inches(text: str, points: float) -> float:
     """Measure the longest line of a text."""
-    from matplotlib.font_manager import FontProperties
-    from matplotlib.textpath import text_to_path
-
     font = FontProperties(size=points)
     return max(text_to_path.get_text_width_height_descent(line, font, False)[0] for line in text.split("\n")) / 72
 
 
-def add_legend(figure: "Figure", axes: "Sequence[Axes]", caption: str, names: Mapping[str, str] | None = None) -> None:
+def add_legend(figure: Figure, axes: Sequence[Axes], caption: str, names: Mapping[str, str] | None = None) -> None:
     """Add one legend and the caption below all panels. `names` renames and orders the entries, by label.
 
     Published values with the same name share an entry, which shows all their markers.
     """
-    from matplotlib.legend_handler import HandlerTuple
-
     width = float(figure.get_figwidth())
     points = font_points(width)
     handles = labelled(axes)
@@ -191,7 +182,7 @@ def add_legend(figure: "Figure", axes: "Sequence[Axes]", caption: str, names: Ma
         text.set_text(entry)
 
 
-def labelled(axes: "Sequence[Axes]") -> dict[str, Any]:
+def labelled(axes: Sequence[Axes]) -> dict[str, Any]:
     """Return the first thing that was drawn with each label. Unlike in matplotlib, a label may begin with _."""
     handles: dict[str, Any] = {}
     for axis in axes:
@@ -214,8 +205,6 @@ def _sample_of(lines: Sequence[Any], points: int) -> Any:
 
 def _fitting_columns(width: float, entries: Sequence[str], points: int) -> int:
     """Return the fewest columns that give a legend its least height. A sample and its gaps are 5 font sizes wide."""
-    import numpy as np
-
     widths = [1.04 * text_inches(entry, points) + 5 * points / 72 for entry in entries]  # hinting widens a text
     counts = (math.ceil(len(entries) / rows) for rows in range(1, len(entries)))
     return next((count for count in counts if sum(map(max, np.array_split(widths, count))) <= width - 0.05), 1)
@@ -240,7 +229,7 @@ def _columns(width: float, texts: Sequence[str], points: int = 9) -> int:
     return max(1, int(_characters(width, points) / (max(map(len, texts)) + 8)))
 
 
-def lacking_height(figure: "Figure") -> float:
+def lacking_height(figure: Figure) -> float:
     """Return how many inches taller the figure must be to fit its panels, legend and title."""
     with warnings.catch_warnings(record=True) as layout_failed:  # matplotlib warns if there is no room at all
         warnings.simplefilter("always")

@@ -5,14 +5,16 @@ import textwrap
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy import matplotlib as mpl
+lazy from matplotlib.axes import Axes
+lazy from matplotlib.figure import Figure
+lazy from matplotlib.lines import Line2D
+lazy from matplotlib.patches import Patch, Rectangle
 
 from distsgd.runner.report.looks import STYLE
 from distsgd.runner.runs.files import read_json
-
-if TYPE_CHECKING:
-    from matplotlib.axes import Axes
-    from matplotlib.figure import Figure
 
 LOOKS = {  # the sign repeats the colour, for readers who cannot see it
     "holds": ("#A6DCC8", "✓"),
@@ -54,12 +56,7 @@ def load(showcase: Path, claim: str) -> Map | None:
     return Map(**content)
 
 
-def draw(region: Map) -> "Figure":
-    import matplotlib as mpl
-    from matplotlib.figure import Figure
-    from matplotlib.lines import Line2D
-    from matplotlib.patches import Patch
-
+def draw(region: Map) -> Figure:
     with mpl.rc_context(STYLE | {"axes.grid": False}):
         rows = [len(panel.rows) for panel in region.panels]
         if region.by_nodes:
@@ -80,9 +77,7 @@ def draw(region: Map) -> "Figure":
     return figure
 
 
-def _draw_panel(axis: "Axes", panel: Panel, region: Map) -> None:
-    from matplotlib.patches import Rectangle
-
+def _draw_panel(axis: Axes, panel: Panel, region: Map) -> None:
     for y, row in enumerate(panel.cells):
         for x, (verdict, number) in enumerate(row):
             colour, sign = LOOKS[verdict]

@@ -2,14 +2,15 @@
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from dataclasses import dataclass
+from typing import Any
+
+lazy from matplotlib.axes import Axes
+lazy from matplotlib.markers import MarkerStyle
+lazy from matplotlib.path import Path
 
 from distsgd.runner.report.labels import Labels
 from distsgd.runner.runs.order import Key
-
-if TYPE_CHECKING:
-    from matplotlib.axes import Axes
 
 PUBLISHED = ", published ("  # the label of a published value has this between its method and its source
 _LIKE_OURS = "A published value has the colour and shape of our line for its method."
@@ -30,9 +31,9 @@ class Mark:
     nodes: int
     value: float  # in the unit of summaries
     source: str
-    cost: str | None = field(default=None, kw_only=True)  # it appears only in a panel of this cost, or of real runs
-    note: str = field(default="", kw_only=True)  # for the caption, if the figure has simulated runs of that cost
-    origin: str = field(default="", kw_only=True)  # for the caption: where the value is, and what setting it is for
+    cost: str | None = None  # it appears only in a panel of this cost, or of real runs
+    note: str = ""  # for the caption, if the figure has simulated runs of that cost
+    origin: str = ""  # for the caption: where the value is, and what setting it is for
 
     @property
     def label(self) -> str:
@@ -64,7 +65,7 @@ def explain_marks(marks: Sequence[Mark]) -> list[str]:
 
 
 def draw_marks(
-    axis: "Axes",
+    axis: Axes,
     marks: Sequence[Mark],
     lines: Sequence[Key],
     labels: Labels,
@@ -87,9 +88,6 @@ def draw_marks(
 
 
 def _with_sign(marker: str, sign: str) -> Any:
-    from matplotlib.markers import MarkerStyle
-    from matplotlib.path import Path
-
     if not sign:
         return marker
     parts = map(MarkerStyle, (marker, sign))

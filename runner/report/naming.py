@@ -5,6 +5,8 @@ import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 from functools import cache
 
+lazy from matplotlib.mathtext import MathTextParser
+
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.runs.order import unknown_name
 
@@ -34,8 +36,6 @@ def parts_of(name: str) -> list[str]:
 @cache
 def _can_be_typeset(formula: str) -> bool:
     """Return whether both a figure and LaTeX take this math."""
-    from matplotlib.mathtext import MathTextParser
-
     try:
         MathTextParser("path").parse(f"${formula}$")
     except ValueError:

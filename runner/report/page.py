@@ -2,7 +2,7 @@
 
 import base64
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -41,18 +41,17 @@ class Page:
     """The values that fill in page.html.j2."""
 
     title: str
-    subtitle: str
+    paper: str
+    scale: str
     setting: str  # describes scale=paper
     claims: Sequence[Any]
     sections: Sequence[Section]
-    published: Table | None = None
-    environment: Sequence[str] = ()
-    paper: str = ""  # with a paper and a scale, a standard introduction replaces the subtitle
-    scale: str = ""
-    costs: Mapping[str, str] = field(default_factory=dict)  # labels of the costs under which the claims were judged
-    costs_note: str = ""
-    systems: Table | None = field(default=None, kw_only=True)  # the paper's system and today's, with sources
-    maps: Mapping[str, Picture] = field(default_factory=dict, kw_only=True)  # by claim
+    published: Table | None
+    environment: Sequence[str]
+    costs: Mapping[str, str]  # labels of the costs under which the claims were judged
+    costs_note: str
+    systems: Table | None  # the paper's system and today's, with sources
+    maps: Mapping[str, Picture]  # by claim
 
     def html(self) -> str:
         loader = FileSystemLoader(Path(__file__).parent)

@@ -4,7 +4,11 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from statistics import median
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy import matplotlib as mpl
+lazy from matplotlib.axes import Axes
+lazy from matplotlib.figure import Figure
 
 from distsgd.runner.report import published
 from distsgd.runner.report.curves import costs_of_target
@@ -14,10 +18,6 @@ from distsgd.runner.report.looks import STYLE, completed, panels_of
 from distsgd.runner.report.unfinished import StandIn, why
 from distsgd.runner.runs.order import in_order
 from distsgd.runner.runs.run import Run
-
-if TYPE_CHECKING:
-    from matplotlib.axes import Axes
-    from matplotlib.figure import Figure
 
 TARGET = 5e-7  # the authors' error of 1e-6 is twice our loss
 TOLERANCE = 0.25
@@ -59,7 +59,7 @@ class Point:
         return abs(ours - middle) <= TOLERANCE * middle or least <= ours <= most
 
 
-def beside_published(runs: Sequence[Run]) -> "tuple[Table, Figure]":
+def beside_published(runs: Sequence[Run]) -> tuple[Table, Figure]:
     """Return the table and the figure of the runs."""
     points = points_of(runs)
     return _with_reasons(_table(points), runs), _figure(points)
@@ -145,9 +145,7 @@ def _table(points: Sequence[Point]) -> Table:
     return Table("Steps to an error of 1e-6 on random quadratics", columns, rows, notes)
 
 
-def _figure(points: Sequence[Point]) -> "Figure":
-    import matplotlib as mpl
-
+def _figure(points: Sequence[Point]) -> Figure:
     lines = [*dict.fromkeys((point.method, point.topology) for point in points)]
     labels = Labels(["method", "topology"], lines)
     levels = sorted({point.heterogeneity for point in points})
@@ -169,7 +167,7 @@ def _figure(points: Sequence[Point]) -> "Figure":
         return completed(figure, "steps to an error of 1e-6", caption)
 
 
-def _draw(axis: "Axes", points: Sequence[Point], look: dict[str, Any]) -> None:
+def _draw(axis: Axes, points: Sequence[Point], look: dict[str, Any]) -> None:
     if not points:
         return
     first = points[0]

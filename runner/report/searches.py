@@ -3,15 +3,16 @@
 import math
 import textwrap
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
+
+lazy import matplotlib as mpl
+lazy from matplotlib.axes import Axes
+lazy from matplotlib.figure import Figure
+lazy from matplotlib.ticker import LogLocator
 
 from distsgd.runner.report.labels import Labels
 from distsgd.runner.report.looks import LOG_RATIO, STYLE
 from distsgd.runner.report.naming import for_a_figure, word_by_word
-
-if TYPE_CHECKING:
-    from matplotlib.axes import Axes
-    from matplotlib.figure import Figure
 
 PER_ROW = 4
 MOST_SEARCHES = 200
@@ -28,10 +29,8 @@ class Tried(NamedTuple):
     best: float | None
 
 
-def draw_searches(searches: Sequence[Tried]) -> "Figure":
+def draw_searches(searches: Sequence[Tried]) -> Figure:
     """Draw the first `MOST_SEARCHES` searches."""
-    import matplotlib as mpl
-
     shown = searches[:MOST_SEARCHES]
     columns = min(len(shown), PER_ROW if len(shown) <= 6 * PER_ROW else 2 * PER_ROW)
     rows = -(-len(shown) // columns)
@@ -52,10 +51,8 @@ def draw_searches(searches: Sequence[Tried]) -> "Figure":
     return figure
 
 
-def _empty(rows: int, columns: int, title_lines: int) -> "Figure":
+def _empty(rows: int, columns: int, title_lines: int) -> Figure:
     """Make a figure with fixed margins in inches. An automatic layout takes minutes for a hundred panels."""
-    from matplotlib.figure import Figure
-
     left = 0.85
     right = 0.15
     below = 0.5
@@ -81,9 +78,7 @@ def _title(search: Tried) -> str:
     return for_a_figure(word_by_word(search.name), 36)
 
 
-def _draw(axis: "Axes", search: Tried, colour: str) -> None:
-    from matplotlib.ticker import LogLocator
-
+def _draw(axis: Axes, search: Tried, colour: str) -> None:
     rates = sorted(search.values)
     values = [search.values[rate] if math.isfinite(search.values[rate]) else math.nan for rate in rates]
     finite = [value for value in values if not math.isnan(value)]
@@ -114,7 +109,7 @@ def _draw(axis: "Axes", search: Tried, colour: str) -> None:
     axis.set_ylabel(textwrap.fill(search.label, 28))
 
 
-def _apart(axis: "Axes", values: Sequence[float]) -> list[float]:
+def _apart(axis: Axes, values: Sequence[float]) -> list[float]:
     """Return as many of the sorted values as leave room for their labels."""
     places = axis.xaxis.get_transform().transform(values)
     kept = [0]

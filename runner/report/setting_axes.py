@@ -3,15 +3,14 @@
 import math
 import statistics
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy from matplotlib.axes import Axes
 
 from distsgd.errors import as_typed
 from distsgd.runner.report.labels import Theme
 from distsgd.runner.report.naming import for_a_figure
 from distsgd.runner.runs.order import is_number, natural_order
-
-if TYPE_CHECKING:
-    from matplotlib.axes import Axes
 
 _MOST_TICKS = 9  # with more values, not each gets its own tick
 OF_NAMES = "names"  # marks an axis that has no scale
@@ -45,7 +44,7 @@ class SettingAxis:
             return value
         return self.values.index(value) + (number - (count - 1) / 2) * min(0.12, 0.6 / count)
 
-    def show(self, axis: "Axes") -> None:
+    def show(self, axis: Axes) -> None:
         values = self.values
         if not self.is_numeric:
             texts = [self.theme.name(value) or for_a_figure(as_typed(value), 22) for value in values]

@@ -1,24 +1,21 @@
 """The figure of a split: how many samples of each class each worker has."""
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy import matplotlib as mpl
+lazy from matplotlib.figure import Figure
+lazy from matplotlib.ticker import MaxNLocator
+lazy from numpy.typing import NDArray
 
 from distsgd.runner.report.looks import STYLE
 from distsgd.runner.report.naming import word_by_word
 
-if TYPE_CHECKING:
-    from matplotlib.figure import Figure
-    from numpy.typing import NDArray
-
 PER_ROW = 3
 
 
-def draw_splits(counts: "Mapping[str, NDArray[Any]]") -> "Figure":
+def draw_splits(counts: Mapping[str, NDArray[Any]]) -> Figure:
     """Draw a panel for each title, from its counts (workers, classes). All panels share one scale of colours."""
-    import matplotlib as mpl
-    from matplotlib.figure import Figure
-    from matplotlib.ticker import MaxNLocator
-
     columns = min(len(counts), PER_ROW)
     rows = -(-len(counts) // columns)
     most = max(each.max() for each in counts.values())

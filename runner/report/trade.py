@@ -2,8 +2,10 @@
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy from matplotlib.axes import Axes
+lazy from matplotlib.figure import Figure
 
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.report import captions, frames
@@ -13,11 +15,7 @@ from distsgd.runner.report.looks import completed, panels_of, show_spent, write_
 from distsgd.runner.report.quantities import Quantity, spans_decades
 from distsgd.runner.report.sheets import Sheet
 from distsgd.runner.runs.metrics import direction_of
-from distsgd.runner.runs.order import Key, grouped
-
-if TYPE_CHECKING:
-    from matplotlib.axes import Axes
-    from matplotlib.figure import Figure
+from distsgd.runner.runs.order import grouped
 
 # The x axes that grow during training: the summary's key for the total, the label, and the unit.
 SO_FAR = {
@@ -32,21 +30,7 @@ _OTHERS = {"color": "0.7", "marker": ".", "linestyle": "none", "zorder": 0}
 _FRONT = {"color": "0.5", "linewidth": 1, "zorder": 1.9}
 
 
-@dataclass
-class Ends:
-    points: list[tuple[float, float]] = field(default_factory=list)  # the final (cost, score) of a line's runs
-    lost: int = 0  # the number of runs without a score
-
-
-def ends_of(frame: Frame, keys: Sequence[str], spent: str, value: str, scale: float) -> dict[Key, Ends]:
-    ends = {}
-    for line, runs in grouped(frame, keys).items():
-        scored = [run for run in runs if None not in (run[spent], run[value]) and math.isfinite(run[value])]
-        ends[line] = Ends([(run[spent], scale * run[value]) for run in scored], len(runs) - len(scored))
-    return ends
-
-
-def draw_fronts(sheet: Sheet, quantity: Quantity, x: str) -> "Figure":
+def draw_fronts(sheet: Sheet, quantity: Quantity, x: str) -> Figure:
     """Draw each run's final score against its total cost, and connect the Pareto front of each panel."""
     frame = [*map(as_trained, sheet.frame)]
     keys, value = sheet.keys, quantity.key
@@ -60,15 +44,14 @@ def draw_fronts(sheet: Sheet, quantity: Quantity, x: str) -> "Figure":
         key = "clock" if x == "time" and frames.differs(frame, "clock") else "cost"
         remedy = f"choose one with --where {key}={max(column_of(frame, key))}"
         raise ConfigError("--ends", ..., f"these runs differ in {key}, so they cannot share the axis --x {x}", remedy)
-    ends = ends_of(frame, keys, cost, value, quantity.scale)
-    fronts = [
-        best([point for line in lines for point in ends[line].points], direction_of(value) > 0) for lines in panels
-    ]
+    runs = grouped(frame, keys)
+    ends = {line: _ends(own, cost, quantity) for line, own in runs.items()}
+    fronts = [best([point for line in lines for point in ends[line]], direction_of(value) > 0) for lines in panels]
     if not any(fronts):
         raise LookupError("none of these runs has a final score")
     on_a_front = {point for front in fronts for point in front}
     has_few = max(map(len, panels)) <= _MOST_NAMED
-    named = [line for line in ends if has_few or not on_a_front.isdisjoint(ends[line].points)]
+    named = [line for line in ends if has_few or not on_a_front.isdisjoint(ends[line])]
     labels = sheet.labels(named)
     explanation = "Each point is one run. The grey line connects the runs that no cheaper run beats (the Pareto front)."
     caption = sheet.noted(captions.caption_of(frame, keys, [explanation], x))
@@ -77,26 +60,30 @@ def draw_fronts(sheet: Sheet, quantity: Quantity, x: str) -> "Figure":
     for axis, lines, front in zip(axes, panels, fronts, strict=True):
         for line in (line for line in lines if line in named):
             look = labels.look(line) | {"linestyle": "none"}
-            lost = ends[line].lost
-            remark = f"{lost} of {lost + len(ends[line].points)} without a score"
-            _plot(
-                axis, ends[line].points, labels.text(line) + (f" ({remark})" if lost and not sheet.panels else ""), look
-            )
+            lost = len(runs[line]) - len(ends[line])
+            remark = f"{lost} of {len(runs[line])} without a score"
+            _plot(axis, ends[line], labels.text(line) + (f" ({remark})" if lost and not sheet.panels else ""), look)
             if lost and sheet.panels:
                 write_in_corner(axis, remark, look["color"])
         if others := [line for line in lines if line not in named]:
-            points = [point for line in others for point in ends[line].points]
+            points = [point for line in others for point in ends[line]]
             _plot(axis, points, "others" if sheet.panels else f"{len(others)} others", _OTHERS)
         _plot(axis, front, "best", _FRONT)
         show_spent(axis, unit, logarithmic=bool(front) and front[-1][0] > 0)
         axis.set_xlabel(f"{label}s" if x in ("epoch", "step") else label)
         axis.set_title(sheet.title(lines[0]), fontsize=9)
-        if spans_decades(quantity, [score for line in lines for _, score in ends[line].points], frame):
+        if spans_decades(quantity, [score for line in lines for _, score in ends[line]], frame):
             axis.set_yscale("log")
     return completed(figure, quantity.label, caption)
 
 
-def _plot(axis: "Axes", points: Sequence[tuple[float, float]], label: str, look: dict[str, Any]) -> None:
+def _ends(runs: Frame, cost: str, quantity: Quantity) -> list[tuple[float, float]]:
+    """Return the final cost and score of the runs that have both."""
+    ends = [(run[cost], run[quantity.key]) for run in runs if None not in (run[cost], run[quantity.key])]
+    return [(spent, quantity.scale * score) for spent, score in ends if math.isfinite(score)]
+
+
+def _plot(axis: Axes, points: Sequence[tuple[float, float]], label: str, look: dict[str, Any]) -> None:
     axis.plot([cost for cost, _ in points], [score for _, score in points], label=label, **look)
 
 

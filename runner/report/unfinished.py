@@ -35,8 +35,8 @@ _LONGEST_REASON = 100
 class StandIn(Run):
     """A run without a result. Its `values` are the settings that its summary would have."""
 
-    config: Config = field(default_factory=Config, kw_only=True)
-    known: Row = field(default_factory=dict, kw_only=True)
+    config: Config = field(default_factory=Config)
+    known: Row = field(default_factory=dict)
 
     @cached_property
     def values(self) -> Row:

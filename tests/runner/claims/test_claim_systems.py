@@ -86,7 +86,7 @@ def test_the_seeds_that_count_are_as_many_as_the_pilot_asks_for():
     evidence = Evidence.of("diloco/virtual", [SHOWCASE])
     ratio = diloco.loss(evidence, algorithm__then__period=10) / diloco.synchronous_loss(evidence)
     asked = seeds_for([each - 1 for each in pilot(ratio)], diloco.TOLERANCE)
-    assert diloco.synchronous(evidence)[0].n == asked
+    assert next(diloco.synchronous(evidence)).n == asked
 
 
 def answer(verdict, part, case, low=0.0, high=0.0, **more):

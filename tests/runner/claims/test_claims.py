@@ -59,15 +59,11 @@ def test_a_verdict_needs_the_whole_interval() -> None:
     assert at_most(1.3, 2.7, 1.2) == "does not hold"
 
 
-def test_where_assumptions_disagree_they_are_named() -> None:
+def test_where_assumptions_disagree_a_claim_is_undecided() -> None:
     answers = [Answer("holds", "", 3, "", "slow links"), Answer("does not hold", "", 3, "", "fast links")]
-    verdict, why = overall(answers)
-    assert verdict == "undecided"
-    assert why == "it depends on the assumption: does not hold with 'fast links'; holds with 'slow links'"
-    assert overall(answers[:1]) == ("holds", "")
-    verdict, why = overall([Answer("undecided", "", 3, "", "slow links", "a tie"), answers[1]])
-    assert verdict == "undecided"
-    assert why == "a tie; does not hold with 'fast links'; undecided with 'slow links'"
+    assert overall(answers) == "undecided"
+    assert overall(answers[:1]) == "holds"
+    assert overall([Answer("undecided", "", 3, "", "slow links", "a tie"), answers[1]]) == "undecided"
 
 
 def run(folder: Path, seed: int, top1: float, **config: object) -> Run:
@@ -104,12 +100,13 @@ def test_a_view_selects_the_runs_of_one_cost(tmp_path: Path) -> None:
     assert evidence.used == runs
 
 
-def test_a_claim_is_undecided_if_the_costs_disagree() -> None:
+def test_each_cost_has_its_own_verdict() -> None:
     slow = Answer("holds", "", 3, "speed", "ideal", cost=SYSTEM_OF_2019)
     fast = Answer("does not hold", "", 3, "speed", "ideal", cost=GPU_ALONE)
-    assert by_cost([slow, fast]) == {SYSTEM_OF_2019: ("holds", ""), GPU_ALONE: ("does not hold", "")}
-    assert overall([slow, fast]) == overall([slow, fast], either) == ("undecided", "it depends on the cost")
-    assert overall([slow, fast, Answer("does not hold", "", 3, "accuracy")]) == ("does not hold", "")
+    assert (
+        by_cost([slow, fast]) == by_cost([slow, fast], either) == {SYSTEM_OF_2019: "holds", GPU_ALONE: "does not hold"}
+    )
+    assert by_cost([slow, fast, Answer("does not hold", "", 3, "accuracy")]) == dict.fromkeys(COSTS, "does not hold")
 
 
 def test_labels_and_scaled_gradient_times_agree_with_the_cost_presets() -> None:
@@ -152,18 +149,16 @@ def test_a_run_whose_configuration_cannot_be_read_is_no_evidence(text: str | Non
 
 def test_parts_are_combined_under_each_assumption() -> None:
     parts = [Answer("holds", "", 3, "one"), Answer("undecided", "", 3, "two"), Answer("does not hold", "", 3, "three")]
-    assert overall(parts)[0] == "does not hold"
-    assert overall(parts[:2])[0] == "undecided"
-    assert overall(parts, either)[0] == "holds"
-    assert overall(parts[1:], either)[0] == "undecided"
+    assert overall(parts) == "does not hold"
+    assert overall(parts[:2]) == "undecided"
+    assert overall(parts, either) == "holds"
+    assert overall(parts[1:], either) == "undecided"
     slow, fast = Answer("holds", "", 3, "speed", "slow links"), Answer("does not hold", "", 3, "speed", "fast links")
     accuracy, inaccuracy = Answer("holds", "", 3, "accuracy"), Answer("does not hold", "", 3, "accuracy")
-    assert overall([accuracy, slow]) == overall([accuracy, slow, fast], either) == ("holds", "")
-    assert overall([accuracy, slow, fast])[0] == "undecided"
-    assert overall([inaccuracy, slow, fast]) == ("does not hold", "")
-    assert overall([inaccuracy, slow, fast], either)[1].startswith(
-        "it depends on the assumption: does not hold with 'fast links'"
-    )
+    assert overall([accuracy, slow]) == overall([accuracy, slow, fast], either) == "holds"
+    assert overall([accuracy, slow, fast]) == "undecided"
+    assert overall([inaccuracy, slow, fast]) == "does not hold"
+    assert overall([inaccuracy, slow, fast], either) == "undecided"
 
 
 def test_where_only_some_parts_were_checked_a_claim_cannot_hold() -> None:
@@ -171,20 +166,16 @@ def test_where_only_some_parts_were_checked_a_claim_cannot_hold() -> None:
         ideal = [Answer(first, "", 3, "one", "ideal"), Answer(second, "", 3, "two", "ideal")]
         return [*ideal, Answer(noisy, "", 3, "one", "noise")]
 
-    assert overall(answers("holds", "holds", "holds")) == ("holds", "")
-    assert overall(answers("holds", "does not hold", "holds")) == ("does not hold", "")
-    assert overall(answers("holds", "holds", "does not hold"))[0] == "undecided"
-    verdict, why = overall(answers("holds", "undecided", "holds"))
-    assert verdict == "undecided"
-    assert "noise" not in why
+    assert overall(answers("holds", "holds", "holds")) == "holds"
+    assert overall(answers("holds", "does not hold", "holds")) == "does not hold"
+    assert overall(answers("holds", "holds", "does not hold")) == "undecided"
+    assert overall(answers("holds", "undecided", "holds")) == "undecided"
 
 
 def test_what_is_beside_the_verdict_is_no_part_of_it() -> None:
     refuted = Answer("does not hold", "", 3, "", "ideal")
-    verdict, why = overall([refuted, Answer("holds", "", 3, "", "slow links", beside=True)])
-    assert verdict == "does not hold"
-    assert "would hold with 'slow links'" in why
-    assert overall([refuted, Answer("does not hold", "", 3, "", "slow links", beside=True)]) == ("does not hold", "")
+    assert overall([refuted, Answer("holds", "", 3, "", "slow links", beside=True)]) == "does not hold"
+    assert overall([refuted, Answer("does not hold", "", 3, "", "slow links", beside=True)]) == "does not hold"
 
 
 def test_times_lie_between_two_evaluations() -> None:

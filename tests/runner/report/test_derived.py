@@ -45,9 +45,7 @@ def test_speed_up_is_over_the_fewest_workers_of_the_same_series() -> None:
     ]
     frame = with_scaling(rows, ["method", "missing"])
     keys = "samples_per_s", "speedup", "scaling_efficiency"
-    rates, speedups, efficiencies = (
-        [row[key] for row in frame] for key in ("samples_per_s", "speedup", "scaling_efficiency")
-    )
+    rates, speedups, efficiencies = ([row[key] for row in frame] for key in keys)
     # Throughput is 32 and 64 images per second with 4 workers (mean 48), and 64 with 8 workers.
     assert rates[:4] == [32, 64, 64, 32]
     assert speedups[:3] == pytest.approx([32 / 48, 64 / 48, 64 / 48])

@@ -16,7 +16,7 @@ from refusals import refused
 
 from distsgd.runner.launchers.launch import outcome
 from distsgd.runner.launchers.progress import View
-from distsgd.runner.report import figures, frames, staleness, tables
+from distsgd.runner.report import breakdowns, figures, frames, tables
 from distsgd.runner.report.curves import csv_of
 from distsgd.runner.report.formats import Table, markdown
 from distsgd.runner.runs.finding import find_runs
@@ -150,10 +150,10 @@ def test_histograms_of_seeds_add_up(every: list[dict[int, int]]) -> None:
     texts = [",".join(f"{age}:{count}" for age, count in sorted(each.items())) for each in every]
     frame = frames.summaries([finished(staleness=text, seed=seed) for seed, text in enumerate(texts)])
     total = sum((Counter(each) for each in every), Counter())
-    assert staleness.folded(frame, ["method"]) == ({("sgp",): total} if total else {})
+    assert breakdowns.staleness_of(frame, ["method"]) == ({("sgp",): total} if total else {})
     if total:
         ages = np.repeat(list(total), list(total.values()))
-        assert staleness.mean(total) == pytest.approx(ages.mean())
+        assert breakdowns.mean_age(total) == pytest.approx(ages.mean())
 
 
 @pytest.mark.slow
