@@ -1,99 +1,110 @@
 """Measure the CPU seconds that each compression takes for 100 MB, on one core and without a network.
 
-    python scripts/benchmark_codecs.py [CHECKOUT] [--codec int8 sign ...] [--write]
+    python scripts/benchmark_codecs.py [--write]
 
 A mean is one worker's part of a compressed mean of gradients, among 2 or 8 workers. `encode` and `decode` are for one
 message with the whole vector. Each compression has its default settings.
 
-Another checkout takes turns with this one. The table then gives its seconds too, and how many times faster this one is.
 --write keeps the table in results/speed/codecs.md, and gives the simulator these times for cost.compress_on=cpu.
 """
 
 import argparse
-import contextlib
+import asyncio
 import os
 import statistics
-import subprocess
-import sys
+import time
+from collections.abc import Mapping, Sequence
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
-from timing.benchmarking import machine
+import torch
 
+from distsgd.algorithms.worker import Group, Payload, Vector
+from distsgd.core.conf.build import build
 from distsgd.core.conf.options import read_option
+from distsgd.core.handles import Ready
+from distsgd.core.member import Member
 from distsgd.runner.cluster.codecs import GPU_PASSES, MEASURED
 
-ROOT = Path(__file__).parents[1]
-CODECS, MEANS, MESSAGES = [*GPU_PASSES], ["mean_of_2", "mean_of_8"], ["encode", "decode"]
+PAGE = Path(__file__).parents[1] / "results/speed/codecs.md"
+ROWS, COLUMNS, LAYERS = 2000, 2500, 5  # 100 MB
+SIZE = ROWS * COLUMNS
+TURNS = 5
+WORKERS = {"mean_of_2": 2, "mean_of_8": 8, "encode": 2, "decode": 2}  # for each column of the table
 
 
-class Checkout:
-    """A process that runs the code of one checkout."""
+class Echo(Member):
+    """A worker whose messages come back as if the others had sent them."""
 
-    def __init__(self, path: Path, stack: contextlib.ExitStack) -> None:
-        command = [sys.executable, str(ROOT / "scripts/timing/codec_seconds.py")]
-        variables = {**os.environ, "PYTHONPATH": str(path.resolve())}
-        self.process = stack.enter_context(
-            subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=variables)
-        )
+    counters = ()
+    layers = tuple(SimpleNamespace(shape=(ROWS, COLUMNS), place=slice(i * SIZE, (i + 1) * SIZE)) for i in range(LAYERS))
 
-    def turn(self, codec: str, what: str) -> float:
-        assert self.process.stdout is not None
-        print(codec, what, file=self.process.stdin, flush=True)
-        return float(self.process.stdout.readline() or sys.exit(f"{codec} has failed in {what}; see above"))
+    def __init__(self, workers: int, codec: str) -> None:
+        clock: Any = None
+        super().__init__(0, Group(tuple(range(workers))), 1, 0, 1, 1, 0, None, None, None, clock)
+        self.compression = build(read_option("compression", codec)[0], "compression")
+        if hasattr(self.compression, "over_senders"):  # as sparseloco uses it
+            self.compression = self.compression.over_senders(clears=True)
+        self.memory.device, self.memory.reuses = torch.device("cpu"), True
+
+    def buffers(self) -> list[Any]:
+        return []
+
+    def set_buffers(self, buffers: list[Any]) -> None: ...
+
+    def gradient_at(self, x: Vector, mean_over: Group | None, again: bool) -> Ready[Vector]:
+        return Ready(x)
+
+    def mean_of(self, x: Vector, group: Group) -> Ready[Vector]:
+        return Ready(x)
+
+    def exchange(self, outgoing: Mapping[int, Payload], incoming: Sequence[int]) -> Ready[dict[int, Payload]]:
+        return Ready(dict(zip(incoming, outgoing.values(), strict=True)))
 
 
-def measure(checkouts: list[Checkout], codec: str, what: str, turns: int) -> tuple[float, str]:
-    """Return the first checkout's median, and the table's cell."""
-    found: dict[Checkout, list[float]] = {each: [] for each in checkouts}
-    for turn in range(1 + turns):
-        for each in reversed(checkouts) if turn % 2 else checkouts:
-            found[each].append(each.turn(codec, what))
-    ours, *others = (seconds[1:] for seconds in found.values())  # the first turn allocates the error feedback
-    cell = f"{statistics.median(ours):.3f}"
-    for theirs in others:
-        ratio = statistics.median(old / new for old, new in zip(theirs, ours, strict=True))
-        cell += f" ({statistics.median(theirs):.3f}; {ratio:.1f} times)"
-    return statistics.median(ours), cell
+async def seconds(worker: Echo, x: Vector, what: str) -> float:
+    """Time a mean of gradients. Or encode and decode as a mean in the background does, or else as gossip does."""
+    begun_s = time.process_time()
+    if what.startswith("mean"):
+        await worker.gradient(x, mean_over=worker.everyone)
+        return time.process_time() - begun_s
+    assert worker.compression is not None
+    worker.overlaps_means = "early changes" in worker.compression.suits
+    sent: Any = worker.all_reduce(x, worker.everyone, 0.0) if worker.overlaps_means else worker.compressed(x)
+    encoded_s = time.process_time()
+    await sent if worker.overlaps_means else [worker.expanded(sent, x) for _ in range(worker.size)]
+    return encoded_s - begun_s if what == "encode" else (time.process_time() - encoded_s) / worker.size
 
 
-def parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("checkout", type=Path, nargs="?")
-    parser.add_argument("--codec", nargs="+", choices=CODECS, default=CODECS)
-    parser.add_argument("--turns", type=int, default=5)
-    parser.add_argument("--write", action="store_true")
-    arguments = parser.parse_args()
-    if arguments.checkout and not (arguments.checkout / "distsgd" / "__init__.py").is_file():
-        parser.error(f"{arguments.checkout} is not a checkout of distsgd; make one with `git worktree add`")
-    if arguments.turns < 1:
-        parser.error(f"--turns {arguments.turns}: must be 1 or more")
-    if arguments.write and {*arguments.codec} != {*CODECS}:
-        parser.error("--write needs all compressions; leave out --codec")
-    return arguments
+def median_s(codec: str, what: str, values: Vector) -> float:
+    if codec == "power_sgd" and not what.startswith("mean"):  # it only takes means
+        return 0
+    worker, x = Echo(WORKERS[what], codec), torch.empty_like(values)
+    turns = [asyncio.run(seconds(worker, x.copy_(values), what)) for _ in range(1 + TURNS)]
+    return statistics.median(turns[1:])  # the first turn allocates the error feedback
 
 
 def main() -> None:
-    arguments, described = parse(), machine()
-    other = " In brackets: the other checkout's, and how many times faster this one is." * bool(arguments.checkout)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--write", action="store_true")
+    writes = parser.parse_args().write
+    machine = f"{os.cpu_count()} cores, torch {torch.__version__}, load average at the start {os.getloadavg()[0]:.1f}"
     header = "| | mean of 2 | mean of 8 | encode | decode |\n|---|--:|--:|--:|--:|"
-    table = [f"CPU seconds for 100 MB, medians of {arguments.turns}.{other}\n{described}.\n\n{header}"]
-    shipped = [f"# CPU seconds for 100 MB, from `python scripts/benchmark_codecs.py --write`.\n# {described}."]
+    table = [f"CPU seconds for 100 MB, medians of {TURNS}.\n{machine}.\n\n{header}"]
+    shipped = [f"# CPU seconds for 100 MB, from `python scripts/benchmark_codecs.py --write`.\n# {machine}."]
     print(table[0], flush=True)
-    with contextlib.ExitStack() as stack:
-        checkouts = [Checkout(path, stack) for path in (ROOT, arguments.checkout) if path]
-        for codec in arguments.codec:
-            results = {what: measure(checkouts, codec, what, arguments.turns) for what in MEANS}
-            for what in MESSAGES:  # PowerSGD only takes means
-                results[what] = (
-                    (0, "–") if codec == "power_sgd" else measure(checkouts[:1], codec, what, arguments.turns)
-                )
-            table.append(f"| {codec} | {' | '.join(cell for _, cell in results.values())} |")
-            print(table[-1], flush=True)
-            times = ", ".join(f"{what}_s: {seconds:.4f}" for what, (seconds, _) in results.items())
-            feedback = read_option("compression", codec, ())[0]["feedback"]
-            shipped.append(f"{codec}: {{{times}, feedback: {str(feedback).lower()}}}")
-    if arguments.write:
-        (ROOT / "results/speed/codecs.md").write_text("\n".join(table) + "\n")
+    torch.set_num_threads(1)
+    values = torch.randn(LAYERS * SIZE, generator=torch.Generator().manual_seed(0))
+    for codec in GPU_PASSES:
+        found = {what: median_s(codec, what, values) for what in WORKERS}
+        table.append(f"| {codec} | {' | '.join(f'{each:.3f}' if each else '–' for each in found.values())} |")
+        print(table[-1], flush=True)
+        times = ", ".join(f"{what}_s: {each:.4f}" for what, each in found.items())
+        feedback = read_option("compression", codec)[0]["feedback"]
+        shipped.append(f"{codec}: {{{times}, feedback: {str(feedback).lower()}}}")
+    if writes:
+        PAGE.write_text("\n".join(table) + "\n")
         MEASURED.write_text("\n".join(shipped) + "\n")
 
 

@@ -25,13 +25,13 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import torch
 import torch.distributed as dist
 from configuring import configure
 from PIL import Image
-from plain_training import optimizer_of
 from torch import Tensor
 from torch.nn.functional import cross_entropy
 
@@ -43,6 +43,7 @@ from distsgd.runner.data.imagenet import imagenet
 from distsgd.runner.data.packed import Pack, Part
 from distsgd.runner.data.packing import Packer
 from distsgd.runner.data.sampling import GlobalBatches
+from distsgd.runner.problems.optimizer import OURS
 from distsgd.runner.problems.precision import compiles, precision_on
 from distsgd.runner.runs.throughput import peak_flops, speed_written, throughput
 from distsgd.runner.settings.schema import Config
@@ -131,11 +132,21 @@ def our_steps(config: Config, parts: Parts, folder: Path) -> Iterator[None]:
             yield
 
 
+def optimizer_of(model: torch.nn.Module, config: Config) -> torch.optim.Optimizer:
+    """Return torch's fused SGD for images. For text, return AdamW with weight decay on matrices only."""
+    settings = {k: v for k, v in config["optimizer"].items() if k not in {"_target_", *OURS}}
+    if config.get("judged_by") != "loss":
+        return torch.optim.SGD(model.parameters(), fused=True, **settings)
+    matrices: dict[str, Any] = {"params": [p for p in model.parameters() if p.dim() > 1]}
+    rest: dict[str, Any] = {"params": [p for p in model.parameters() if p.dim() <= 1], "weight_decay": 0.0}
+    return torch.optim.AdamW([matrices, rest], fused=True, **settings)
+
+
 def hand_written_steps(config: Config, parts: Parts) -> Iterator[None]:
     device, problem = parts.problem.device, parts.problem
     layout = torch.channels_last if problem.images_last else torch.contiguous_format
     model = make_model(config, parts.dataset).to(device, memory_format=layout)  # type: ignore[call-overload]
-    optimizer = optimizer_of(model, config, fused=True)
+    optimizer = optimizer_of(model, config)
 
     def loss_of(inputs: Tensor, targets: Tensor) -> Tensor:
         with torch.autocast(device.type, torch.bfloat16, enabled=problem.autocast is not None):

@@ -35,22 +35,20 @@ RING, LOCAL = f"algorithm=dpsgd topology=ring {PLAIN}", f"algorithm=local_sgd al
 FEDERATED = f"algorithm=fedavg algorithm.period={PERIOD} algorithm.weighted=false clients=1000 nodes=10 {PLAIN}"
 FASHION = "dataset=fashion_mnist dataset.test_samples=100"
 WIDE = f"{FASHION} model.hidden=[200,200]"
-WORKS = {  # the settings, the steps that the long run adds, and the fastest library that can do the work
+WORKS = {  # the settings, the steps that the long run adds, and the libraries that do the work too
     "tiny MLP, ring of 16": (f"{RING} nodes=16 batch_size=11", 1600, "decent-bench"),
     "tiny MLP, local SGD, 16": (f"{LOCAL} nodes=16 batch_size=11", 1600, "FedJAX"),
     "tiny MLP, ring of 256": (f"{RING} nodes=256 batch_size=4", 160, "decent-bench"),
     "784-200-200-10, ring of 16": (f"{RING} {WIDE} nodes=16 batch_size=32", 400, "decent-bench"),
     "784-200-200-10, local SGD, 100": (f"{LOCAL} {WIDE} nodes=100 batch_size=10", 192, "FedJAX"),
     "LeNet, local SGD, 16": (f"{LOCAL} {FASHION} model=lenet nodes=16 batch_size=32", 120, "pfl"),
-    "tiny MLP, FedAvg, 10 of 1,000": (f"{FEDERATED} batch_size=10", 1600, "FedJAX"),
-    "tiny MLP, FedAvg, against pfl": (f"{FEDERATED} batch_size=10", 1600, "pfl"),
-    "LeNet, FedAvg, 10 of 1,000": (f"{FEDERATED} {FASHION} model=lenet batch_size=10", 400, "pfl"),
-    "LeNet, FedAvg, against FedJAX": (f"{FEDERATED} {FASHION} model=lenet batch_size=10", 400, "FedJAX"),
-    "held out: SGP with momentum, 32": ("algorithm=sgp nodes=32", 320, None),
-    "held out: Hier-AVG, Dirichlet, 16": ("algorithm=hier_avg algorithm.S=4 sampling=dirichlet nodes=16", 640, None),
-    "held out: DiLoCo, 784-64-10, 8": (f"algorithm=diloco {FASHION} nodes=8", 640, None),
-    "held out: AllReduce, strided CNN, 8": (f"algorithm=allreduce {FASHION} model=strided_cnn nodes=8", 320, None),
-    "held out: D², quadratics, 32": ("algorithm=d2 topology=ring problem=quadratic nodes=32", 1000, None),
+    "tiny MLP, FedAvg, 10 of 1,000": (f"{FEDERATED} batch_size=10", 1600, "FedJAX pfl"),
+    "LeNet, FedAvg, 10 of 1,000": (f"{FEDERATED} {FASHION} model=lenet batch_size=10", 400, "pfl FedJAX"),
+    "held out: SGP with momentum, 32": ("algorithm=sgp nodes=32", 320, ""),
+    "held out: Hier-AVG, Dirichlet, 16": ("algorithm=hier_avg algorithm.S=4 sampling=dirichlet nodes=16", 640, ""),
+    "held out: DiLoCo, 784-64-10, 8": (f"algorithm=diloco {FASHION} nodes=8", 640, ""),
+    "held out: AllReduce, strided CNN, 8": (f"algorithm=allreduce {FASHION} model=strided_cnn nodes=8", 320, ""),
+    "held out: D², quadratics, 32": ("algorithm=d2 topology=ring problem=quadratic nodes=32", 1000, ""),
 }
 Result = tuple[float, float]  # the microseconds per worker-step, and the final loss
 
@@ -87,28 +85,30 @@ def theirs(python: str, peer: str, line: str, steps: int) -> Result:
 
 
 def race(name: str, pythons: dict[str, str | None], turns: int) -> str:
-    line, steps, library = WORKS[name]
+    line, steps, names = WORKS[name]
+    libraries = names.split()
     contestants: dict[str, Callable[[], Result]] = {
         "stacked": partial(ours, line, steps),
         "events": partial(ours, f"{line} problem.batched=false", steps),
     }
     if "tiny" in name and "16" in name:
         contestants["16 seeds"] = partial(ours, line, steps, 16)
-    for peer in (library, "JAX") if library and "LeNet" not in name else (library,):
-        if peer and (python := pythons[peer]):
+    for peer in [*libraries, "JAX"] if libraries and "LeNet" not in name else libraries:
+        if python := pythons[peer]:
             contestants[peer] = partial(theirs, python, peer, line, steps)
     timed(line, PERIOD)  # imports and reads what the others need
     results = [{who: run() for who, run in contestants.items()} for _ in range(turns)]
 
-    def cell(who: str | None) -> str:
-        if who is None or who not in contestants:
+    def cell(who: str) -> str:
+        if who not in contestants:
             return ""
         ratio = statistics.median(turn[who][0] / turn["stacked"][0] for turn in results)
         shown = f"{statistics.median(turn[who][0] for turn in results):.1f}"
         return shown if who == "stacked" else f"{shown} ({ratio:.2f})"
 
     losses = ", ".join(dict.fromkeys(f"{loss:.3g}" for _, loss in results[0].values()))
-    cells = *map(cell, ("stacked", "16 seeds", "events")), library or "", cell(library), cell("JAX"), losses
+    times = ", ".join(filter(None, map(cell, libraries)))
+    cells = *map(cell, ("stacked", "16 seeds", "events")), ", ".join(libraries), times, cell("JAX"), losses
     return f"| {name} | {' | '.join(cells)} |"
 
 

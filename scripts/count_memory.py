@@ -9,21 +9,27 @@ import contextlib
 import csv
 import gc
 import itertools
+import json
+import multiprocessing
+import os
 import tempfile
 from collections.abc import Iterator, Sequence
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 import torch
 import torch.distributed as dist
-from gloo_processes import run_in_group
 from memory.worker_life import MODEL_BYTES, WIDTHS, phases, plain_sgd, short_life
+from torch.multiprocessing.spawn import start_processes
 
 from distsgd.core.conf.options import options_of, read_option
 from distsgd.core.survival import check_survives, sends_early
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.errors import ConfigError
+from distsgd.runner.machine.lifeline import die_with_parent
+from distsgd.runner.machine.memory import keep_freed_memory
 from distsgd.runner.planning import memory
 from distsgd.runner.planning.clock import Asked
 from distsgd.runner.planning.methods import TIMES_ALONE
@@ -113,22 +119,31 @@ def in_a_run(config: Config) -> tuple[float, float]:
     return (0.0 if parts.mesh.is_server else peaks["training"] * MODEL_BYTES / parts.problem.x0.nbytes), 0.0
 
 
-def count_all(folder: str, jobs: Sequence[tuple[Config, bool]]) -> list[tuple[float, float]]:
+def count_all(rank: int, ranks: int, folder: str, jobs: Sequence[tuple[Config, bool]]) -> None:
+    """Be one process of a gloo group, and write its results into the folder."""
+    die_with_parent()
+    keep_freed_memory()
+    os.environ["GLOO_SOCKET_IFNAME"] = "lo"
+    torch.set_num_threads(1)
+    dist.init_process_group("gloo", f"file://{folder}/store", timedelta(minutes=5), ranks, rank)
     results = []
     for number, (config, is_elastic) in enumerate([jobs[0], *jobs]):  # the first is a warm-up
         results.append(in_a_run(config) if config.servers else in_own_loop(f"{folder}/{number}", config, is_elastic))
         gc.collect()
         gc.freeze()  # the next collection need not look at these objects again
-    return results[1:]
+    dist.destroy_process_group()
+    Path(folder, f"{rank}.json").write_text(json.dumps(results[1:]))
 
 
 def peaks_of(jobs: Sequence[tuple[Config, bool]]) -> list[tuple[float, float]]:
     """Count each (configuration, is_elastic). Return the highest peak of its workers, and their messages."""
+    multiprocessing.set_forkserver_preload(["distsgd.runner.launchers.preload"])
     results: dict[int, tuple[float, float]] = {}
     for ranks in sorted({config.ranks + config.servers for config, _ in jobs}):
         group = {number: job for number, job in enumerate(jobs) if job[0].ranks + job[0].servers == ranks}
         with tempfile.TemporaryDirectory() as folder:
-            by_rank = run_in_group(count_all, ranks, folder, [*group.values()])
+            start_processes(count_all, (ranks, folder, [*group.values()]), ranks, start_method="forkserver")
+            by_rank = [json.loads(path.read_text()) for path in Path(folder).glob("*.json")]
         results |= {number: max(each) for number, each in zip(group, zip(*by_rank, strict=True), strict=True)}
     return [results[number] for number in range(len(jobs))]
 

@@ -22,14 +22,13 @@ from pathlib import Path
 from typing import Any
 
 import torch
-import yaml
-from configuring import options_of
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from distsgd import algorithms
 from distsgd.algorithms.worker import Layer
 from distsgd.core import gossip
 from distsgd.core.conf.build import locate
+from distsgd.core.conf.options import options_of, read_option
 from distsgd.core.memory import VectorMemory
 from distsgd.errors import as_typed
 from distsgd.runner.configuration.resolve import resolve
@@ -148,14 +147,15 @@ def mean(total: Counts, steps: int) -> dict[str, float]:
 
 def configuration(option: str) -> tuple[Config, int]:
     """Return a run with one epoch per phase, and the steps in half an epoch, which are a multiple of every period."""
-    config, node = copy.deepcopy(composed()), read(option)
+    config = copy.deepcopy(composed())
+    node, selected = read_option("algorithm", option)
     steps = math.lcm(*(value for value in leaves(node) if type(value) is int and value > 0))
     steps *= -(-LEAST // steps)
     config["problem"]["train_samples"] = 2 * steps * WORKERS
-    chosen = {"algorithm": option} | brought(node)
+    chosen = {"algorithm": option} | selected
     config["choices"] |= chosen
     for group, choice in chosen.items():
-        config[group] = {key: value for key, value in read(choice, group).items() if key != "defaults"}
+        config[group] = copy.deepcopy(read_option(group, choice)[0])
     config["algorithm"] |= {key: value for key, value in {"S": 2, "budget": "equal"}.items() if key in node}
     changes = [config["algorithm"]] if "epoch" in node else config["topology"].get("phases", [])[1:]
     for number, change in enumerate(changes, 1):
@@ -171,12 +171,6 @@ def composed() -> Composed:
     place = f"results_dir={tempfile.gettempdir()}"
     [(config, _)] = compose(Request.of([*setting, f"nodes={WORKERS}", "gpus_per_node=1", place]))
     return config
-
-
-def brought(node: dict[str, Any]) -> dict[str, str]:
-    """Return the options that a method's `defaults` choose in other groups, such as {"topology": "ring"}."""
-    choices = [choice for override in node.get("defaults", []) for choice in override.items()]
-    return {where.partition("/")[2].partition("@")[0]: choice for where, choice in choices}
 
 
 def leaves(node: Any) -> Iterator[Any]:
@@ -207,31 +201,17 @@ def watch(member: VirtualWorker, counts: Counts) -> None:
     counted("gradient", lambda x, mean_over=None: ("all-reduces", mean_over is not None and len(mean_over.ranks) > 1))
 
 
-def read(option: str, group: str = "algorithm") -> dict[str, Any]:
-    """Read an option's YAML file."""
-    node: dict[str, Any] = yaml.safe_load((conf_dir() / group / f"{option}.yaml").read_text()) or {}
-    return node
-
-
 def row(option: str) -> list[str]:
-    node = read(option)
+    node, selected = read_option("algorithm", option)
     target = locate(node["_target_"], "algorithm")
     phases, served = count(option)
     cells = []
     for form in (sent, touched):
         texts = dict.fromkeys(map(form, phases))
         cells.append(", then ".join(texts) + (f"; server: {form(served)}" if served else ""))
-    return [
-        f"`{option}`",
-        paper(option, sys.modules[target.__module__].__doc__ or ""),
-        waits(target),
-        *cells,
-        keys(node),
-    ]
-
-
-def waits(target: Any) -> str:
-    return "synchronous" if getattr(target, "synchronous", True) else "asynchronous"
+    source = paper(option, sys.modules[target.__module__].__doc__ or "")
+    waits = "synchronous" if getattr(target, "synchronous", True) else "asynchronous"
+    return [f"`{option}`", source, waits, *cells, keys(node, selected)]
 
 
 def sent(done: dict[str, float]) -> str:
@@ -262,10 +242,10 @@ def paper(option: str, docstring: str) -> str:
     return f"{who[0]}, {where[1]}" if where else who[0]
 
 
-def keys(node: dict[str, Any]) -> str:
+def keys(node: dict[str, Any], selected: dict[str, str]) -> str:
     """Format the settings: `period=8`. An inner method is shown by its class name."""
-    shown = {key: value for key, value in node.items() if key not in ("_target_", "worker", "defaults")}
-    shown |= {group: choice for group, choice in brought(node).items() if choice != "none"}
+    shown = {key: value for key, value in node.items() if key not in ("_target_", "worker")}
+    shown |= {group: choice for group, choice in selected.items() if choice != "none"}
     return ", ".join(f"`{key}={plain(value)}`" for key, value in shown.items())
 
 
