@@ -40,10 +40,8 @@ class Happening:
 
 @dataclass(frozen=True)
 class LinkTrouble:
-    """Degrades the link from one node to another for a period."""
+    """Degrades a link for a period."""
 
-    source: int
-    target: int
     from_s: float
     until_s: float
     loss: float
@@ -106,7 +104,7 @@ class Failures:
         for entry in self.plan:
             if "link" in entry:
                 for pair in checks.node_pairs(PLAN, entry, nodes):
-                    entries.setdefault(pair, []).append(LinkTrouble(*pair, **_link_settings(entry)))
+                    entries.setdefault(pair, []).append(LinkTrouble(**_link_settings(entry)))
         return {pair: partial(_degrade, each) for pair, each in entries.items()}
 
 

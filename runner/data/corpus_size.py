@@ -4,7 +4,6 @@ import bz2
 import gzip
 import lzma
 import resource
-import zlib
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -17,14 +16,21 @@ from distsgd.runner.errors import DataError
 
 HELD, PARSED = 3, 5  # bytes of memory for each byte of the corpus, and for each byte of the file that is being parsed
 TRIED = 1 << 22  # unpacking this many bytes shows how well a file is compressed
-ZSTD = (b"\x28\xb5\x2f\xfd", b"\x50\x2a\x4d\x18")  # pzstd writes the second
-PACKED: dict[bytes, Callable[[BinaryIO], Any]] = {
-    b"\x1f\x8b": gzip.open,  # dictzip's files too
-    b"BZh": bz2.open,
-    b"\xfd7zXZ\0": lzma.open,
-}
-UNPACKING_ERRORS = (OSError, EOFError, ValueError, lzma.LZMAError, zlib.error)
 REMEDY = "tokenize it into token files (*.bin), which are not read into memory: see docs/data.md"
+
+
+def _open_zstd(file: BinaryIO) -> Any:
+    from compression import zstd  # some builds of Python lack it
+
+    return zstd.open(file, options={zstd.DecompressionParameter.window_log_max: 31})  # as with --long=31
+
+
+PACKED: dict[tuple[bytes, ...], tuple[str, Callable[[BinaryIO], Any]]] = {  # the first bytes -> format and reader
+    (b"\x1f\x8b",): ("gzip", gzip.open),  # dictzip's files too
+    (b"BZh",): ("bzip2", bz2.open),
+    (b"\xfd7zXZ\0",): ("xz", lzma.open),
+    (b"\x28\xb5\x2f\xfd", b"\x50\x2a\x4d\x18"): ("zstd", _open_zstd),  # pzstd writes the second
+}
 
 
 def room() -> int:
@@ -70,20 +76,16 @@ def too_large(paths: Sequence[Path], size: str = "") -> DataError:
 def _unpacked_size(path: Path) -> float:
     """Estimate it from the start of the file. The reader reports a file that is damaged or needs pyarrow."""
     size = path.stat().st_size
-    with suppress(*UNPACKING_ERRORS, ImportError), path.open("rb") as file:
+    with suppress(Exception), path.open("rb") as file:  # each format has its own errors
         start = file.peek(8)
         if start.startswith(b"PAR1"):
             from pyarrow.parquet import read_metadata
 
             about = read_metadata(file)
             return max(size, int(sum(about.row_group(at).total_byte_size for at in range(about.num_row_groups))))
-        if start.startswith(ZSTD):
-            from pyarrow import CompressedInputStream
-
-            stream = CompressedInputStream(file, "zstd")
-        else:
-            stream = next((unpack(file) for begin, unpack in PACKED.items() if start.startswith(begin)), file)
-        return len(stream.read(TRIED)) * size / max(1, file.tell()) if stream is not file else size
+        for begins, (_, unpack) in PACKED.items():
+            if start.startswith(begins):
+                return len(unpack(file).read(TRIED)) * size / max(1, file.tell())
     return size
 
 

@@ -9,13 +9,13 @@ import zlib
 from array import array
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from itertools import islice
+from itertools import batched, chain
 from pathlib import Path
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 
 import numpy as np
 from PIL import Image
@@ -34,8 +34,6 @@ QUALITY = 90  # of the JPEGs that are written
 LONGEST = 65_500  # a JPEG cannot have a longer side
 CHUNK = 32  # images per task of a thread
 JPEG = (".jpg", ".jpeg", ".jfif", ".jpe")
-S = TypeVar("S")
-T = TypeVar("T")
 Decode = Callable[[bytes, str], np.ndarray]  # gets an image's content and its path
 Progress = Callable[[str, int, int], object]  # gets the activity, the images that are done, and all images
 
@@ -55,7 +53,7 @@ class Packer:
             raise DataError(self.path, ..., "exists, and is not a packed file", "move it away, or set --output")
         self.path = self.path.resolve()  # a link to another disk stays a link
         self.listing = unsplit(self.folder)
-        self.count = len(self.listing.train.labels) + len(self.listing.val.labels)
+        self.count = self.listing.size
         self._header = HEADER.pack(MAGIC, VERSION, self.size, self.decoded)
         self._place = os.path.relpath(self.folder.parent.resolve() / self.folder.name, self.path.parent)
 
@@ -281,13 +279,8 @@ def _intact_records(file: BinaryIO) -> Iterator[Record]:
         yield record
 
 
-def _in_order(function: Callable[[S], T], items: Iterable[S], threads: int) -> Iterator[T]:
-    """Map in threads. Unlike `Executor.map`, this holds only a few results at a time."""
-    pending: deque[Future[list[T]]] = deque()
-    rest = iter(items)
+def _in_order[S, T](function: Callable[[S], T], items: Iterable[S], threads: int) -> Iterator[T]:
+    """Map in threads, and hold only a few results at a time."""
+    chunks = (map(function, chunk) for chunk in batched(items, CHUNK, strict=False))
     with ThreadPoolExecutor(threads) as pool:
-        while (chunk := [*islice(rest, CHUNK)]) or pending:
-            if chunk:
-                pending.append(pool.submit(list, map(function, chunk)))
-            if not chunk or len(pending) > threads:
-                yield from pending.popleft().result()
+        yield from chain.from_iterable(pool.map(list, chunks, buffersize=threads + 1))

@@ -7,12 +7,12 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from distsgd.runner.data import delimited
+from distsgd.runner.data import corpus_size, delimited
 from distsgd.runner.data.chat_forms import is_list_of_messages
 from distsgd.runner.data.files import bad_file
 from distsgd.runner.data.reading import Reading
 from distsgd.runner.data.text_files import unpacked_name
-from distsgd.runner.data.unpacking import decompressed, text_in, using_pyarrow
+from distsgd.runner.data.unpacking import decompressed, text_in
 
 ENDINGS = (".jsonl", ".ndjson", ".json", ".csv", ".tsv", ".parquet")
 NOT_BLANK = re.compile(r"\S")
@@ -42,8 +42,13 @@ def records(path: Path, reading: Reading) -> Iterator[Record]:
 
 
 def _of_parquet(path: Path, reading: Reading) -> Iterator[Record]:
-    query = f"copy (from '{path}') to 'texts.jsonl'"
-    with using_pyarrow(path, "parquet", f'convert it with `duckdb -c "{query}"`') as pyarrow:
+    convert = f"convert it with `duckdb -c \"copy (from '{path}') to 'texts.jsonl'\"`"
+    try:
+        import pyarrow.parquet
+    except ImportError as error:
+        remedy = f"pip install 'distsgd[text]', or {convert}"
+        raise bad_file(path, "is a parquet file, which needs pyarrow", remedy) from error
+    try:
         file = pyarrow.parquet.ParquetFile(pyarrow.BufferReader(decompressed(path)))
         reading.note_labels(names := file.schema_arrow.names, path)
         columns = names if reading.of_chats else [reading.choose(names, path)]
@@ -51,6 +56,11 @@ def _of_parquet(path: Path, reading: Reading) -> Iterator[Record]:
         for number, row in enumerate(rows, start=1):
             if not reading.of_chats or any(value not in (None, "") for value in row.values()):
                 yield Record(f"{path}, row {number}", {name: _without_nulls(value) for name, value in row.items()})
+    except MemoryError:  # pyarrow's is an ArrowException too
+        raise corpus_size.too_large([path]) from None
+    except (OSError, pyarrow.ArrowException) as error:
+        remedy = f"download it again, or {convert}"
+        raise bad_file(path, f"is a parquet file that cannot be read ({error})", remedy) from error
 
 
 def _without_nulls(value: Any) -> Any:

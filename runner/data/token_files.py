@@ -2,13 +2,12 @@
 
 import mmap
 import re
-from collections.abc import Sequence
 from pathlib import Path
 
 import numpy as np
 
 from distsgd.runner.data.files import bad_file, note
-from distsgd.runner.data.text_files import Split, split
+from distsgd.runner.data.text_files import Split
 from distsgd.runner.data.tokens import Numbers, Row
 from distsgd.runner.errors import ConfigError
 
@@ -19,11 +18,6 @@ WIDTHS = {8: "u1", 16: "<u2", 32: "<i4", 64: "<i8"}  # bits -> the dtype of the 
 MAX_TOKEN = 1 << 20  # larger than any tokenizer's vocabulary
 MOST_EVALUATED = 10_485_760  # tokens, as in the GPT-2 speedruns; `test_samples` can ask for more
 SET_BITS = "set dataset.token_bits to 8, 16, 32 or 64"
-
-
-def read(paths: Sequence[Path], vocabulary: int | None) -> tuple[Row, Row | None, int]:
-    """Split the files by their names. Return the training tokens, the held-out tokens and the vocabulary size."""
-    return map_files(split([*paths]), vocabulary)[:3]
 
 
 def map_files(files: Split, vocabulary: int | None, bits: int | None = None) -> tuple[Row, Row | None, int, set[str]]:

@@ -4,7 +4,7 @@ import copy
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cached_property
 from pathlib import Path
-from typing import Any, Self, cast
+from typing import Any, Self
 
 import numpy as np
 import torch
@@ -40,10 +40,8 @@ class Row:
     def windows(self, begins: Numbers, length: int) -> Numbers:
         """Return the `length` tokens from each of these positions, as (B, length) int64. Read nothing else."""
         if len(self.parts) == 1:
-            return cast(
-                "np.ndarray[Any, Any]",
-                np.lib.stride_tricks.sliding_window_view(self.parts[0], length)[begins].astype(np.int64),
-            )
+            windows: Numbers = np.lib.stride_tricks.sliding_window_view(self.parts[0], length)[begins]
+            return windows.astype(np.int64)
         found = np.empty((len(begins), length), dtype=np.int64)
         for row, begin in zip(found, begins, strict=True):
             filled, which = 0, int(np.searchsorted(self.ends, begin, side="right"))

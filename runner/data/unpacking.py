@@ -3,14 +3,10 @@
 import io
 import re
 import shlex
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
 
 from distsgd.core.text import decoded
 from distsgd.runner.data import corpus_size
-from distsgd.runner.data.corpus_size import PACKED, UNPACKING_ERRORS, ZSTD
 from distsgd.runner.data.files import bad_file
 from distsgd.runner.data.text_files import unpacked_name
 from distsgd.runner.errors import ConfigError, DataError
@@ -50,15 +46,19 @@ def decompressed(path: Path) -> bytes:
     quoted = shlex.quote(str(path))
     try:
         data = path.read_bytes()
-        if unpack := next((unpack for begin, unpack in PACKED.items() if data.startswith(begin)), None):
-            data = corpus_size.unpacked(unpack(io.BytesIO(data)), path)
-    except DataError:
-        raise
-    except UNPACKING_ERRORS as error:
+    except OSError as error:
         raise bad_file(path, f"cannot be read ({error})") from error
-    if data.startswith(ZSTD):
-        with using_pyarrow(path, "zstd", f"unpack it with `zstd -d --long=31 {quoted}`") as pyarrow:
-            data = corpus_size.unpacked(pyarrow.CompressedInputStream(pyarrow.BufferReader(data), "zstd"), path)
+    for begins, (kind, unpack) in corpus_size.PACKED.items():
+        if not data.startswith(begins):
+            continue
+        try:
+            data = corpus_size.unpacked(unpack(io.BytesIO(data)), path)
+            break
+        except DataError, MemoryError:
+            raise
+        except Exception as error:  # each format has its own errors
+            remedy = f"download it again, or unpack it with `{kind} -d {quoted}`"
+            raise bad_file(path, f"cannot be read as a {kind} file ({error})", remedy) from error
     if data[:4] == data[-4:] == b"PAR1" and unpacked_name(path).suffix.lower() != ".parquet":
         raise bad_file(path, "is a parquet file", "rename it, so that it ends in .parquet")
     for begin, what in UNREADABLE.items():
@@ -66,20 +66,3 @@ def decompressed(path: Path) -> bytes:
             advice = ZIPPED.get(path.suffix.lower(), what).format(quoted)
             raise bad_file(path, f"is {advice}", "then set dataset.root to only the text files, as in 'texts/*.txt'")
     return data
-
-
-@contextmanager
-def using_pyarrow(path: Path, kind: str, otherwise: str) -> Iterator[Any]:
-    """Yield the package pyarrow. Raise a DataError if it is missing or cannot read the file."""
-    try:
-        import pyarrow.parquet
-    except ImportError as error:
-        remedy = f"pip install 'distsgd[text]', or {otherwise}"
-        raise bad_file(path, f"is a {kind} file, which needs pyarrow", remedy) from error
-    try:
-        yield pyarrow
-    except MemoryError:  # pyarrow's is an ArrowException too
-        raise corpus_size.too_large([path]) from None
-    except (OSError, pyarrow.ArrowException) as error:
-        remedy = f"download it again, or {otherwise}"
-        raise bad_file(path, f"is a {kind} file that cannot be read ({error})", remedy) from error

@@ -12,6 +12,8 @@ from itertools import groupby
 from pathlib import Path
 from typing import Self
 
+from distsgd.core.files import write_text
+
 READERS = 16  # threads; a network file system serves many requests as fast as one
 SETTLED_NS = 2 * 10**9  # a file that is edited twice within this time may keep its times
 LONG_BYTES = 5e9  # hashing this much takes long enough to say so
@@ -103,6 +105,4 @@ def _write(path: Path, text: str) -> None:
     """Write a file whole or not at all. A command also works where it cannot write."""
     with suppress(OSError):
         path.parent.mkdir(parents=True, exist_ok=True)
-        scratch = path.with_name(f".{os.urandom(8).hex()}")
-        scratch.write_text(text)
-        scratch.replace(path)
+        write_text(path, text)

@@ -4,6 +4,7 @@ import bz2
 import gzip
 import lzma
 import shutil
+from compression import zstd
 from pathlib import Path
 
 import numpy as np
@@ -176,7 +177,7 @@ def test_a_file_is_read_again_only_after_a_change(monkeypatch):
     assert read() == "2"
 
 
-@pytest.mark.parametrize("pack", [bytes, gzip.compress, bz2.compress, lzma.compress])
+@pytest.mark.parametrize("pack", [bytes, gzip.compress, bz2.compress, lzma.compress, zstd.compress])
 def test_a_corpus_that_does_not_fit_is_refused_with_its_size(pack, monkeypatch):
     Path("a.txt").write_bytes(pack(b"to be or not to be\n" * 10_000))
     monkeypatch.setattr(corpus_size, "free_memory", lambda: 1_000_000)

@@ -10,8 +10,7 @@ from refusals import refused
 
 from distsgd.core.conf.build import locate
 from distsgd.runner.data import load, prepare
-from distsgd.runner.data.augmentation import crop_and_flip
-from distsgd.runner.data.dataset import InMemory, part_bounds, together
+from distsgd.runner.data.dataset import InMemory, crop_and_flip, part_bounds, together
 from distsgd.runner.data.digits import digits
 from distsgd.runner.data.sampling import GlobalBatches, Sampler
 from distsgd.runner.data.synthetic import synthetic

@@ -68,6 +68,7 @@ USUAL = {
     "empty_rows.csv": table() + "\n,\n",
     "a.parquet": parquet(id=[0, 1, 2, 3], text=[*TEXTS, None]),
     "two_frames.jsonl.zst": zstd(LINES[:20]) + zstd(LINES[20:]),
+    "pzstd.jsonl.zst": b"\x50\x2a\x4d\x18\4\0\0\0size" + zstd(LINES),
 }
 CORRECTED = {
     "lines.json": LINES,
@@ -170,10 +171,13 @@ def test_an_archive_is_refused_with_the_command_that_unpacks_it(kind, command, t
         text(root=archive)
 
 
-@pytest.mark.parametrize(("name", "command"), [("a.parquet", "duckdb"), ("two_frames.jsonl.zst", "zstd -d")])
-def test_without_pyarrow_the_extra_and_a_converter_are_named(name, command, tmp_path, monkeypatch):
-    monkeypatch.setitem(sys.modules, "pyarrow.parquet", None)
-    with refused("dataset.root", mentions=("distsgd[text]", command), kind=DataError):
+@pytest.mark.parametrize(
+    ("name", "module", "advice"),
+    [("a.parquet", "pyarrow.parquet", ("distsgd[text]", "duckdb")), ("two_frames.jsonl.zst", "compression", "zstd -d")],
+)
+def test_without_its_library_a_converter_is_named(name, module, advice, tmp_path, monkeypatch):
+    monkeypatch.setitem(sys.modules, module, None)
+    with refused("dataset.root", mentions=advice, kind=DataError):
         [*documents(write(tmp_path / name, USUAL[name]))]
 
 
