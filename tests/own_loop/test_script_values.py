@@ -27,7 +27,7 @@ def train(earlier):
         {replayed}
         values.reset()
         while_replaying = {shown}
-        values.restore(owns_files=True)
+        values.restore()
         return while_replaying, ({shown})
     values.note()
     {trained}

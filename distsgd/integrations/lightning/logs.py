@@ -1,11 +1,10 @@
 """Holds back what `training_step` logs of a machine's samples, and logs the values of whole batches instead."""
 
-import inspect
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from numbers import Real
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 
@@ -17,6 +16,14 @@ WATCHED_PASSES = 4  # in which other changes of the module are looked for
 MOST_COUNTS = 1024  # in one state of a metric. They travel in each step
 
 
+class Call(NamedTuple):
+    """The arguments of `log`, without the name and a number."""
+
+    metric: Any = None
+    arguments: tuple[Any, ...] = ()
+    options: Mapping[str, Any] = {}
+
+
 class TrainingLogs:
     """Those of one training. The states of torchmetrics that add up belong to them."""
 
@@ -25,7 +32,7 @@ class TrainingLogs:
         self.passes = passes
         self._module = module = trainer.lightning_module
         self._metrics = {name: each for name, each in module.named_modules() if hasattr(each, "_reductions")}
-        self._calls: dict[str, dict[str, Any]] = {}  # the last arguments of `log`, by name
+        self._calls: dict[str, Call] = {}  # the last one with each name
         self._passes = 0
         passes.options.has_logs = True
         passes.options.logged.append("what training_step logs")
@@ -50,19 +57,16 @@ class TrainingLogs:
     def _members(self) -> dict[str, object]:
         return {name: trace_of([each]) for name, each in vars(self._module).items() if not name.startswith("_")}
 
-    def _hold(self, log: Callable[..., None], *arguments: Any, **options: Any) -> None:
-        call = inspect.signature(log).bind(*arguments, **options).arguments
-        value = call["value"]
-        if is_number := isinstance(value, Real) or (torch.is_tensor(value) and value.numel() == 1):
-            del call["value"]
-        elif not any(value is each for each in self._metrics.values()):
-            log(*arguments, **options)
+    def _hold(self, log: Callable[..., None], name: str, value: Any, *arguments: Any, **options: Any) -> None:
+        is_metric = any(value is each for each in self._metrics.values())
+        if not (is_metric or isinstance(value, Real) or (torch.is_tensor(value) and value.numel() == 1)):
+            log(name, value, *arguments, **options)
             return
         if (current := self.passes.current) is not None:
-            current.values[call["name"]] = torch.as_tensor(value).detach().reshape(()) if is_number else 0.0
-            if call.get("batch_size") == current.samples:
-                del call["batch_size"]
-        self._calls[call["name"]] = call
+            current.values[name] = 0.0 if is_metric else torch.as_tensor(value).detach().reshape(())
+            if options.get("batch_size") in (None, current.samples):
+                options.pop("batch_size", None)
+        self._calls[name] = Call(value if is_metric else None, arguments, options)
 
     def _take_back(self, name: str, before: dict[str, Any], updates: int) -> None:
         metric = self._metrics[name]
@@ -83,11 +87,12 @@ class TrainingLogs:
                 for name, metric in self._metrics.items():
                     if all(f"{name}.{key}" in logs.counts for key in metric._reductions) and metric._reductions:
                         _add(metric, {key: logs.counts[f"{name}.{key}"] for key in metric._reductions})
+                size = passes.work.sizes[logs.batch] if passes.data.order else None  # a stream is never cut
                 for name, value in logs.values.items():
-                    size = passes.work.sizes[logs.batch] if passes.data.order else None  # a stream is never cut
-                    call = {"name": name, "value": value, "batch_size": size}
+                    metric, arguments, options = self._calls.get(name, Call())
+                    logged = value if metric is None else metric
                     with patched(connector, {"_first_loop_iter": begins_epoch, "_current_fx": None}):
-                        self._module.log(**call | self._calls.get(name, {}))
+                        self._module.log(name, logged, *arguments, **{"batch_size": size, **options})
                     begins_epoch = False  # Lightning has now forgotten the last epoch's values
 
 

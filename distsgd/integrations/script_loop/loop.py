@@ -348,7 +348,7 @@ class ScriptLoop:
         if self.evaluations:
             self.evaluations.before_step()
         self._turn = turn = self.participant.begin_step()
-        has_counters = before is Phase.BEHIND and self.position.values.restore(not self.participant.is_added)
+        has_counters = before is Phase.BEHIND and self.position.values.restore()
         if self.evaluations and turn is Turn.COMPUTE:
             self.evaluations.begin_step()
         steps = self.participant.completed_steps

@@ -4,13 +4,10 @@ Their evaluations see the current model instead of the earlier ones. The script 
 its best model, or stop because nothing improves.
 """
 
-import os
 import re
-import sys
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
-from pathlib import PosixPath
 from typing import Any
 
 import numpy as np
@@ -21,16 +18,13 @@ from torch.optim import Optimizer
 from torch.utils._pytree import tree_leaves
 
 from distsgd.core.variables import DICTS, all_values, set_values
+from distsgd.integrations.script_loop import output_names
 from distsgd.integrations.script_loop.plain_values import MAPPINGS, NUMBERS, SEQUENCES, IsLiveError, packed, unpacked
 from distsgd.integrations.split.side_effects import trace_of
 from distsgd.own_loop.script.flat_model import local
 
 SCORES = re.compile(r"best|lowest|bad|stale|patience|wait|trigger|improv|stop")  # other whole numbers may count steps
 DATA = {*SEQUENCES.values(), *MAPPINGS.values(), Tensor, np.ndarray}
-TEXTS = str, PosixPath
-DIGITS = re.compile(r"\d")
-STAMP = re.compile(r"(\d[-_:.T ]?){8,}")
-LONGEST_PATH = 4096
 PASSING = 2  # a variable that gets a new value in so many steps in a row only serves one step, as a batch does
 
 
@@ -88,35 +82,21 @@ class ScriptValues:
         values = all_values()
         scores = (path for path in self._initial if path in values and _is_score(path, values[path]))
         set_values({path: _copied(self._initial[path]) for path in scores})
-        for path, state in self._loaded["values"].items() if self._loaded else ():
+        for path, state in self._loaded["values"].items() if self._loaded else ():  # lists get their true history
             if type(own := values.get(path)) is list and type(state) is list and state[0] == "list":
-                true = state[1][: len(own)]  # its history so far
                 with suppress(LookupError):
-                    for place in range(min(self._true_items[path], len(true)), len(true)):
-                        own[place] = unpacked(true[place], values)
+                    for place in range(self._true_items[path], min(len(own), len(state[1]))):
+                        own[place] = unpacked(state[1][place], values)
                 self._true_items[path] = len(own)
 
-    def restore(self, owns_files: bool) -> bool:
+    def restore(self) -> bool:
         """Call this when the script has caught up. Return whether its counters are among the values."""
         state, self._loaded = self._loaded, None
-        if state and owns_files:
-            self._return_to(state.get("names", {}))
+        if state and "outputs" in state:
+            output_names.restore(state["outputs"])
         self.take(values := state["values"] if state else {})
         self._restored = {path: each for path, each in values.items() if type(each) is int}
         return bool(state and state["is_whole"])
-
-    def _return_to(self, earlier: Mapping[str, str]) -> None:
-        """A script that numbers or dates its output folder gets the one that has its best checkpoint."""
-        values = all_values()
-        given = " ".join([*sys.argv, *os.environ.values()])
-        for path, text in earlier.items():
-            if type(now := values.get(path)) in TEXTS and str(now) not in given:
-                is_alike = DIGITS.sub("", str(now)) == DIGITS.sub("", text)
-                set_values(
-                    {path: (text if type(now) is str else PosixPath(text))}
-                    if is_alike and _may_name_output(text)
-                    else {}
-                )
 
     def scores(self) -> dict[str, Any]:
         """Return as JSON the numbers that have changed, but not in every step."""
@@ -157,10 +137,7 @@ class ScriptValues:
                 except TypeError, RecursionError:
                     lost += [path] * (type(value) not in (tuple, *DICTS))  # the members of a dictionary come next
         numbers = {path: packed(each, {}, ()) for path, each in self._numbers.items() if path in self._changed}
-        names = {
-            path: str(each) for path, each in values.items() if type(each) in TEXTS and _may_name_output(str(each))
-        }
-        return {"values": states | numbers, "lost": lost, "is_whole": True, "names": names}
+        return {"values": states | numbers, "lost": lost, "is_whole": True, "outputs": output_names.state_of(values)}
 
     def _is_carried(self, path: str, value: Any, is_kept: bool) -> bool:
         """A dictionary of settings is carried by its members, so that the user can change the others."""
@@ -191,11 +168,6 @@ def _is_number(value: Any) -> bool:
     kind = type(value)
     is_single = kind is Tensor and value.dim() == 0 and not (value.is_leaf and value.requires_grad)
     return kind in NUMBERS or kind is str or issubclass(kind, np.number | np.bool_) or is_single
-
-
-def _may_name_output(text: str) -> bool:
-    """Return whether it is a path that exists, or a date."""
-    return len(text) < LONGEST_PATH and bool(STAMP.fullmatch(text) or (text.strip("./") and os.path.lexists(text)))
 
 
 def _is_score(path: str, value: Any) -> bool:
