@@ -12,6 +12,7 @@ WORD = re.compile(r""""([^"]*)"|(\([^()]*\))|(\S+)""")
 TUPLE = re.compile(r"\([^()]*\)")  # the name of a node in a grid
 DECIMAL_COMMA = re.compile(r"-?\d+,\d+([eE][-+]?\d+)?")
 ARROW = re.compile(r"\s*(<->|->|--)\s*|^(\w+):(?=\s|$)")
+NODE_AND_OTHERS = re.compile(r"\s*(\w+)(?:: | - )([\w ,]+)")  # its commas are no decimal commas
 TRUTH = {"true": 1.0, "false": 0.0}
 
 
@@ -52,6 +53,8 @@ def _bare(line: str) -> str:
         line = EDGE_DATA.sub(lambda found: found[1] or "1", line.rstrip())
     if line.count("(") == 1 and (pair := re.fullmatch(r"\s*\((.*)\),?\s*", line)):
         return pair[1]
+    if match := NODE_AND_OTHERS.fullmatch(line):
+        return f"{match[1]} {match[2].replace(',', ' ')}"
     return ARROW.sub(r"\2 ", line) if any(mark in line for mark in (">", "--", ":")) else line
 
 

@@ -145,7 +145,7 @@ def _with_networkx(reader: str, text: str, directed: bool | None) -> Links:
     import networkx
 
     if reader == "parse_gml":
-        graph = networkx.parse_gml(text, label="id")
+        graph = networkx.parse_gml(re.sub(r"\bgraph\s*\[", "graph [ multigraph 1 ", text, count=1), label="id")
         labels = networkx.get_node_attributes(graph, "label")
         if len({*labels.values()}) == len(graph):
             graph = networkx.relabel_nodes(graph, labels)

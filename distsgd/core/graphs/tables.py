@@ -75,6 +75,8 @@ def _only_reading(titles: list[Row], rows: list[Row], reading: Reading) -> list[
         if not square:
             raise _not_square(rows)
         return [of_matrix(W) for W in _numbers(square).reshape(-1, len(square[0][1]), len(square[0][1]))]
+    if rows[1:] and [cells[0] for _, cells in rows].count("") == 1 and not rows[0][1][0]:  # as pandas writes `,0,1`
+        return _of_edges(rows[0][1], rows[1:], reading)
     if reading.form == "edges":
         return _of_edges(header, rows, reading)
     lists = [[*filter(None, cells)] for _, cells in rows]
@@ -226,15 +228,17 @@ def _refuse_doubtful(header: list[str], rows: list[Row]) -> None:
         problem = f"line {place}, `{' '.join(first)}`, may be an edge or the numbers of nodes and edges"
         raise GraphError(f"{problem}; add topology.form=edges if it is an edge, or else put # before it")
     third = {number(cells[2]) for _, cells in rows if len(cells) == 3} - {None}
-    name = header[2] if len(header) == 3 else ""
+    name = header[2] if len(header) == 3 and number(header[2]) is None else ""
     may_be_rounds = 0 in third and all(whole_number(value) is not None for value in third)
-    if not WEIGHT.fullmatch(name) and (may_be_rounds or (name and any(value and value < 1 for value in third))):
+    if not WEIGHT.fullmatch(name) and (may_be_rounds or (name and third)):
         remedy = "add topology.form=edges if it does, or else write a header that begins with source,target"
         raise GraphError(f"has a third column that may or may not hold weights; {remedy}")
 
 
 def _by_columns(header: list[str], rows: list[Row]) -> tuple[list[list[Row]], list[str]]:
     """Return the source, the target and the weight of each row, by round. Also say what the other columns became."""
+    if all(cells[:1] == [str(row)] and len(cells) == len(header) + 1 for row, (_, cells) in enumerate(rows, 1)):
+        header = ["", *header]  # R gives its index no name
     for place, cells in rows:
         if any(cells[len(header) :]):
             raise GraphError(f"has more values in line {place} than its header has names; name every column")

@@ -85,6 +85,13 @@ TEXTS = {
     "decimal commas": lambda g: named(g).to_csv(sep=";", decimal=","),
     "blank zeros": lambda g: named(g).replace(0, np.nan).to_csv(),
     "pandas edges": lambda g: nx.to_pandas_edgelist(weighted(g)).to_csv(),
+    "pandas edges without names": lambda g: pd.DataFrame([*both_ways(g).edges]).to_csv(),
+    "R": lambda g: '"from" "to"\n' + "".join(f'"{row}" {i} {j}\n' for row, (i, j) in enumerate(g.edges, 1)),
+    "neighbours with commas": lambda g: "".join(f"{i}: {','.join(map(str, g[i]))}\n" for i in g),
+    "one dash": lambda g: lines(g, "{} - {}\n"),
+    "gml, parallel links": lambda g: "\n".join(nx.generate_gml(nx.MultiGraph([*g.edges] * 2))).replace(
+        "multigraph 1", ""
+    ),
     "true and false": lambda g: pd.DataFrame(adjacency(g) > 0).to_csv(index=False, header=False),
 }
 WRITERS = {
@@ -253,6 +260,7 @@ def test_a_note_says_how_a_file_was_understood(text, options, expected, said, tm
         ("0 1 2\n1 2 3\n2 3 1\n3 0 2", ["topology.form=edges", "topology.form=neighbours"]),
         ("3 3\n0 1\n1 2\n2 0", ["line 1", "topology.form=edges"]),
         ("0 2 0\n0 1 1\n1 2 1\n1 0 1", ["third column", "topology.form=edges"]),
+        ("link,a,b\n0,0,1\n1,0,4\n2,1,2\n3,2,3\n4,3,4", ["third column", "topology.form=edges"]),
         ("u,v,delay\n0,1,0.1\n1,2,0.2", ["third column", "topology.form=edges"]),
         ("[[4, 1], [0, 2], [1, 3], [2, 4], [3, 0]]", ["topology.form=edges", "topology.form=neighbours"]),
         ("site,a,b,c\na,0,1,n/a\nb,1,0,1\nc,0,1,0", ["line 2", "n/a"]),
