@@ -14,6 +14,7 @@ from distsgd.runner.request.request import Request
 
 Method = str | Callable[..., Any]
 Given = Method | Mapping[str, Any]
+Pairs = list[tuple[str, Any]]
 Folder = str | os.PathLike[str]
 
 
@@ -36,12 +37,12 @@ def run(*given: Given, config_dir: Folder | None = None, quiet: bool = False, **
         ConfigError: a setting is wrong. Nothing was started.
         RunFailedError: the run failed, was stopped, or could not be started.
     """
-    return _start(_words(given, settings), config_dir, quiet)
+    return _start(_words(_pairs(given, settings)), config_dir, quiet)
 
 
 def simulate(*given: Given, config_dir: Folder | None = None, quiet: bool = False, **settings: Any) -> Run:
     """Train on a simulated cluster. This is `run` with `launcher="simulated"`."""
-    words = _words(given, settings)
+    words = _words(_pairs(given, settings))
     for setting in Request.of(words):
         is_other = setting.key == "launcher" and setting.value != "simulated"
         require(not is_other, "launcher", setting.value, "distsgd.simulate always simulates", "use distsgd.run")
@@ -60,26 +61,38 @@ def sweep(
         distsgd.sweep(["sgp", "dpsgd"], nodes=[4, 8], seed=range(3), lr="tune", launcher="simulated")
 
     The arguments are those of `run`, but a list or a range holds the values to try. So a setting that is a list needs
-    a list of lists, such as `hidden=[[64, 64]]`. With `lr="tune"`, a search first chooses the rate of each
+    a list of lists, such as `hidden=[[64, 64]]`, and so do graphs that take turns.
+    With `lr="tune"`, a search first chooses the rate of each
     combination, and only the final runs are returned. `experiment` may name a study. `baseline` is --baseline.
 
     Raises:
         ConfigError: a setting is wrong. Nothing was started.
         RunFailedError: a run or a search failed. The other runs were made, and `distsgd.runs()` has them.
     """
-    call = Call(_words(given, settings, is_sweep=True), _folders(config_dir), is_sweep=True, baseline=baseline)
-    answer, output = ask(call, quiet)
-    if answer.status:
-        raise RunFailedError(f"not all runs of the sweep have finished:\n{output}")
-    return [*map(Run._planned, answer.folders)]
+    folders: dict[Any, None] = {}  # a method without a graph has one run for all
+    for pairs in _for_each_graph(_pairs(given, settings)):
+        call = Call(_words(pairs, is_sweep=True), _folders(config_dir), is_sweep=True, baseline=baseline)
+        answer, output = ask(call, quiet)
+        if answer.status:
+            raise RunFailedError(f"not all runs of the sweep have finished:\n{output}")
+        folders |= dict.fromkeys(answer.folders)
+    return [*map(Run._planned, folders)]
+
+
+def _for_each_graph(pairs: Pairs) -> list[Pairs]:
+    """A saved graph needs several settings, so each is a sweep of its own."""
+    graphs = dict(pairs).get("topology")
+    if not (isinstance(graphs, list | tuple) and any(map(is_graph, graphs))):
+        return [pairs]
+    return [[*_settings_of(graph, pairs), *_without_graph(pairs)] for graph in graphs]
 
 
 def _folders(config_dir: Folder | None) -> list[Path]:
     return [] if config_dir is None else [Path(config_dir)]
 
 
-def _words(given: Sequence[object], settings: dict[str, Any], is_sweep: bool = False) -> list[str]:
-    pairs: list[tuple[str, Any]] = []
+def _pairs(given: Sequence[object], settings: dict[str, Any]) -> Pairs:
+    pairs: Pairs = []
     for position, each in enumerate((*given, settings)):
         if isinstance(each, Mapping):
             pairs += each.items()
@@ -88,12 +101,23 @@ def _words(given: Sequence[object], settings: dict[str, Any], is_sweep: bool = F
         else:
             remedy = 'write settings like run("sgp", nodes=4) or run("sgp", {"optimizer.lr": 0.1})'
             raise ConfigError(repr(each), ..., "only the algorithm and dicts may be passed without a name", remedy)
+    return pairs
+
+
+def _words(pairs: Pairs, is_sweep: bool = False) -> list[str]:
     graph = dict(pairs).get("topology")
-    are_names = is_sweep and isinstance(graph, list | tuple) and not any(map(is_graph, graph))
-    if is_graph(graph) and not are_names:
-        results_dir = Path(dict(pairs).get("results_dir") or "results")
-        pairs = [*saved(graph, results_dir), *(pair for pair in pairs if pair[0] != "topology")]
+    if is_graph(graph) and not (is_sweep and isinstance(graph, list | tuple)):
+        pairs = [*_settings_of(graph, pairs), *_without_graph(pairs)]
     return words_of(pairs, is_sweep)
+
+
+def _settings_of(graph: Any, pairs: Pairs) -> Pairs:
+    results_dir = Path(dict(pairs).get("results_dir") or "results")
+    return saved(graph, results_dir) if is_graph(graph) else [("topology", graph)]
+
+
+def _without_graph(pairs: Pairs) -> Pairs:
+    return [pair for pair in pairs if pair[0] != "topology"]
 
 
 def _start(words: list[str], config_dir: Folder | None, quiet: bool) -> Run:

@@ -204,3 +204,12 @@ def test_a_sweep_makes_a_search_and_its_seeds(tmp_path):
     runs = distsgd.sweep(["allreduce", "sgp"], seed=range(2), lr="tune", tuning={"most_rates": 3}, **settings)
     assert [run.state for run in runs] == ["finished"] * 4
     assert {str(run.folder) for run in runs} == {*distsgd.runs(results_dir=tmp_path)["folder"]}
+
+
+def test_a_sweep_tries_each_graph_of_a_list(tmp_path):
+    import networkx as nx
+
+    settings = {"problem": "quadratic", "launcher": "simulated", "nodes": 4, "steps": 4, "results_dir": tmp_path}
+    runs = distsgd.sweep("dpsgd", topology=["ring", nx.path_graph(4), nx.star_graph(3)], **settings)
+    assert len({run.folder for run in runs}) == 3
+    assert runs[2].folder == distsgd.run("dpsgd", topology=nx.star_graph(3), **settings).folder
