@@ -42,6 +42,10 @@ class LoopError(DistsgdError, RuntimeError):
     """A training loop calls `DistributedOptimizer` at the wrong time, or its workers are out of step."""
 
 
+class ParametersChangedError(LoopError):
+    """A script has changed which parameters it trains. Under `distsgd start`, it then trains alone."""
+
+
 class RunFailedError(DistsgdError):
     """A run failed. The message says which rank failed first, and how."""
 

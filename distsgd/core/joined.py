@@ -44,7 +44,7 @@ import psutil
 
 from distsgd.core.files import Row, overwrite_json, read_json
 from distsgd.core.output import with_machines
-from distsgd.errors import ConfigError, UnshareableError
+from distsgd.errors import ConfigError, ParametersChangedError, UnshareableError
 
 VARIABLE = "DISTSGD_JOINED"
 CHECKPOINT = "checkpoint"
@@ -206,6 +206,8 @@ def note_refusal(error: BaseException) -> None:
     if isinstance(error, ConfigError) and (launcher := joined()):
         launcher.report(Outcome.REFUSED, is_unshareable=isinstance(error, UnshareableError), why=error.problem)
         launcher.note_error(with_machines(str(error)))
+    elif isinstance(error, ParametersChangedError) and (launcher := joined()) and launcher.wants_own_result:
+        launcher.report(Outcome.REFUSED, is_unshareable=True, why=str(error).partition(";")[0])
 
 
 @contextlib.contextmanager

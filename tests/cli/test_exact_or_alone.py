@@ -9,7 +9,7 @@ import pytest
 import torch
 from environments import python_with
 from joined_machines import DISTSGD
-from test_split_adapters import alone
+from test_split_adapters import alone, command
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 SCRIPT = """
@@ -231,3 +231,10 @@ def test_an_added_machine_writes_nothing_through_native_code_or_programs(machine
     with closing(sqlite3.connect(first.folder / "scores.db")) as database:
         assert [epoch for (epoch,) in database.execute("select * from scores")] == [*range(5)]
     assert (first.folder / "epochs.txt").read_text().split() == [*"01234"]
+
+
+def test_a_framework_that_unfreezes_weights_trains_alone(machines):
+    words = command("lightning", unfreezes=True)
+    expected = alone(machines, words)
+    assert_result(machines, first := start(machines, words), expected)
+    assert "TRAINS ALONE from its beginning" in first.output

@@ -7,7 +7,7 @@ from typing import Any
 from torch import Tensor, nn
 from torch.optim import Optimizer
 
-from distsgd.errors import LoopError
+from distsgd.errors import ParametersChangedError
 from distsgd.own_loop.script.flat_model import NEW_OPTIMIZER, FlatModel, is_sharded, reshard
 
 
@@ -40,16 +40,22 @@ class Roster:
         in_model, in_groups = {*flat.model.parameters()}, {*self._in_groups()}
         for layer, parameter in zip(flat.layers, flat.parameters, strict=True):
             if parameter not in in_model:
-                raise LoopError(
+                raise ParametersChangedError(
                     f"the model's parameter {layer.name} was replaced or removed, as load_state_dict(assign=True) "
                     f"does, and the method still trains the old one; before that, {NEW_OPTIMIZER}"
                 )
         if {each for each in in_groups if each.requires_grad} - {*self.trained}:
-            raise LoopError(f"parameters were added or unfrozen, and the method does not know them; {NEW_OPTIMIZER}")
+            raise ParametersChangedError(
+                f"parameters were added or unfrozen, and the method does not know them; {NEW_OPTIMIZER}"
+            )
         if not all(parameter.requires_grad for parameter in flat.parameters):
-            raise LoopError(f"parameters were frozen, but the method would still change them; {NEW_OPTIMIZER}")
+            raise ParametersChangedError(
+                f"parameters were frozen, but the method would still change them; {NEW_OPTIMIZER}"
+            )
         if not in_groups >= {*flat.parameters}:
-            raise LoopError(f"parameters left the optimizer, but the method would still change them; {NEW_OPTIMIZER}")
+            raise ParametersChangedError(
+                f"parameters left the optimizer, but the method would still change them; {NEW_OPTIMIZER}"
+            )
 
 
 def _places(module: nn.Module, parameters: set[Tensor]) -> Iterator[tuple[Any, str, object]]:

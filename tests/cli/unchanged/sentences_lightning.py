@@ -25,6 +25,10 @@ class Module(lightning.LightningModule):
             self.seen.append(loss.item())
         return loss
 
+    def on_train_epoch_start(self):
+        if sentences.OPTIONS.get("unfreezes") and self.current_epoch == 1:
+            self.net.requires_grad_()
+
     def validation_step(self, batch, _):
         self.log("val_loss", self.net(**batch)["loss"])
 
