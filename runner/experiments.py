@@ -1,4 +1,4 @@
-"""The command `experiments`. It starts fast, because pandas, matplotlib and rich are imported only when needed."""
+"""The command `experiments`. It starts fast, because matplotlib and rich are imported only when needed."""
 
 import contextlib
 from collections.abc import Iterator
@@ -116,6 +116,7 @@ def table(
     )
     with _or_empty(tables.without_runs(), table_format, output):
         runs = options.read(results_dir, experiment, where, stand_ins=True)
+        wanted = wanted.for_runs(runs)
         frame = wanted.summaries(runs)
     _write_table(wanted.table(runs, frame), table_format, output)
     if all(run.summary is None for run in runs):

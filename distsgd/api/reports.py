@@ -58,6 +58,7 @@ def table(
         column=_renamings(column),
     )
     runs = _read(results_dir, experiment, where)
+    wanted = wanted.for_runs(runs)
     made = wanted.table(runs, wanted.summaries(runs))
     names, *body = unrounded(made)
     frame = pd.DataFrame([[float("nan") if value is None else value for value in each] for each in body], columns=names)

@@ -1,7 +1,8 @@
 """Choose the table for the options of `experiments table` and `distsgd.table`."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from typing import Self
 
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.report import frames, tables
@@ -38,6 +39,11 @@ class TableOptions:
     @property
     def keys(self) -> list[str]:
         return [*(self.by or ()), *(self.rows or ()), *(self.columns or ())]
+
+    def for_runs(self, runs: Sequence[Run]) -> Self:
+        """Return these options with the full names of settings."""
+        by, rows, columns = (frames.full_names(each, runs) for each in (self.by, self.rows, self.columns))
+        return replace(self, by=by, rows=rows, columns=columns)
 
     def summaries(self, runs: Sequence[Run]) -> Frame:
         return frames.summaries(runs, [*self.keys, *{"lr"}.intersection(self.values or ())], unfinished=True)

@@ -49,6 +49,9 @@ def draw(
     The arguments are the options of `experiments plot`. Figures with the same `theme` have the same names and colours.
     Raise LookupError if there is nothing to draw.
     """
+    by, panels = frames.full_names(by, runs), frames.full_names(panels, runs)
+    if x is not None and x not in ("staleness", *SO_FAR):
+        [x] = frames.full_names([x], runs) or ()
     check_axes(x, y, own_values.names_in(run.summary for run in runs))
     require(not ends or x in SO_FAR, "--ends", ..., "plots final scores against a cost", f"add --x {', '.join(SO_FAR)}")
     require(target is not None or y not in TO_A_TARGET, "--y", y, "needs a target", "add one, such as --target 0.8")

@@ -23,7 +23,7 @@ from distsgd.runner.report.over_a_run import value_of
 from distsgd.runner.report.unfinished import StandIn, completed, stand_in
 from distsgd.runner.runs import own_values
 from distsgd.runner.runs.files import Row
-from distsgd.runner.runs.finding import as_cell, configured_values
+from distsgd.runner.runs.finding import as_cell, configured_values, in_full
 from distsgd.runner.runs.metrics import (
     METRICS,
     TO_A_TARGET,
@@ -129,6 +129,11 @@ def _configured(key: str, finished: list[Run], lacking: Sequence[StandIn]) -> di
             raise
         values = {}
     return found | {id(run): values[run.folder] for run in finished if run.folder in values}
+
+
+def full_names(names: Sequence[str] | None, runs: Sequence[Run]) -> list[str] | None:
+    """Expand the short names of settings."""
+    return None if names is None else [name if name in SETTINGS else in_full(name, runs) for name in names]
 
 
 def has_finished(run: Row) -> bool:

@@ -1,6 +1,7 @@
 """Find and filter the runs in a results folder. An unreadable run gets a `problem` and never stops a report."""
 
 import contextlib
+import itertools
 import os
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
@@ -15,7 +16,7 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import as_meant, natural_order, shorten, unknown_name
 from distsgd.runner.runs.run import Run, is_scalar, read
 from distsgd.runner.settings import config as configs
-from distsgd.runner.settings.identity import GROUPS, as_before, flat
+from distsgd.runner.settings.identity import GROUPS, as_before, flat, ledger
 from distsgd.runner.settings.setting import Setting
 
 Notify = Callable[[str], None]
@@ -117,7 +118,7 @@ def filter_runs(runs: list[Run], where: Iterable[str], tell: Notify = lambda not
         known = {name for run in runs if run.readable for name in run.values}
         values = {run.folder: run.values.get(key) for run in runs if run.readable}
         if known and key not in known:
-            runs, values = configured_values(runs, key, known)
+            runs, values = configured_values(runs, in_full(key, runs), known)
         options = [wanted, *wanted.split(",")]  # a single value may contain commas too
         matches = {option: {path for path, value in values.items() if is_equal(value, option)} for option in options}
         if not (matching := set().union(*matches.values())):
@@ -140,6 +141,19 @@ def is_equal(value: Any, typed: str) -> bool:
         return bool(as_meant(float(typed)) == as_meant(value))
     except ValueError:
         return False
+
+
+def in_full(name: str, runs: Iterable[Run]) -> str:
+    """Expand a short name: period means algorithm.period, if no other group of these runs has such a key."""
+    runs = [run for run in runs if run.readable]
+    if "." in name or name in GROUPS or name in ledger()[""] or any(name in run.values for run in runs):
+        return name
+    keys = set()
+    for run, key in itertools.product(runs, (f"{group}.{name}" for group in GROUPS)):
+        with contextlib.suppress(ValueError):  # `configured_values` reports that
+            keys |= {key} if configs.has(configured.part(RunFolder(run.folder).config_file, key), key) else set()
+    require(len(keys) < 2, name, ..., f"could be {' or '.join(sorted(keys))}", "write one of them")
+    return keys.pop() if keys else name
 
 
 def configured_values(

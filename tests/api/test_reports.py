@@ -72,3 +72,12 @@ def test_wrong_options_are_refused_as_by_the_commands():
         distsgd.plot(y="los")
     with pytest.raises(LookupError):
         distsgd.table(where={"nodes": 3})
+
+
+def test_short_names_work_in_tables_and_figures(tmp_path):
+    settings = {"problem": "quadratic", "launcher": "simulated", "nodes": 2, "steps": 8}
+    distsgd.sweep("local_sgd", period=[2, 4], **settings, results_dir=(results := tmp_path / "short"))
+    short, full = (distsgd.table(by=name, results_dir=results) for name in ("period", "algorithm.period"))
+    pd.testing.assert_frame_equal(short, full)
+    assert len(distsgd.table(where={"period": 2}, results_dir=results)) == 1
+    assert [*distsgd.plot(x="period", y="loss", results_dir=results).axes[0].lines[0].get_xdata()] == [2, 4]
