@@ -56,6 +56,9 @@ def decompressed(path: Path) -> bytes:
             break
         except DataError, MemoryError:
             raise
+        except ImportError:
+            remedy = f"unpack it with `zstd -d --long=31 {quoted}`, or use another build of Python"
+            raise bad_file(path, "needs a Python that was built with zstd", remedy) from None
         except Exception as error:  # each format has its own errors
             remedy = f"download it again, or unpack it with `{kind} -d {quoted}`"
             raise bad_file(path, f"cannot be read as a {kind} file ({error})", remedy) from error

@@ -278,6 +278,9 @@ def chosen(word: str, known: Sequence[str]) -> list[str]:
 def _parse(word: str) -> Override:
     if number := re.fullmatch(r"([\w.]+=)([2-9]|[1-9][0-9]+)", word):  # Hydra's parser is slow, and seeds are many
         return replace(_parse(f"{number[1]}1"), _value=int(number[2]), input_line=word)
+    if span := re.search(r"=sort\((range\([^()]*\))", word):  # Hydra would sort it by shifting its ends
+        check_count(_length(values := _parse(f"key={span[1]}")))
+        word = word.replace(span[1], f"choice({','.join(values.sweep_string_iterator())})")
     return OverridesParser.create().parse_overrides([word])[0]
 
 

@@ -97,7 +97,7 @@ def summarise(
         "iteration_time_s": iteration_s,
         **speed,
         "compute_s": compute_s,
-        "wait_s": training_s - compute_s - data_s,
+        "wait_s": max(0.0, training_s - compute_s - data_s),  # it may round to -1e-17
         "data_s": data_s,
         "suspended_s": suspended_s,
         "staleness": ",".join(f"{age}:{count}" for age, count in sorted(staleness.items())),
