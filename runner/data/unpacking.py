@@ -52,7 +52,9 @@ def decompressed(path: Path) -> bytes:
         if not data.startswith(begins):
             continue
         try:
-            data = corpus_size.unpacked(unpack(io.BytesIO(data)), path)
+            data = corpus_size.unpacked(unpack(packed := io.BytesIO(data)), path)
+            if packed.read().strip(b"\0"):  # bzip2 and xz stop in silence at a later stream that is damaged
+                raise OSError("a part of it is damaged")
             break
         except DataError, MemoryError:
             raise

@@ -4,6 +4,7 @@ import bz2
 import gzip
 import json
 import lzma
+import random
 import re
 from pathlib import Path
 
@@ -22,6 +23,7 @@ from distsgd.runner.data.documents import documents
 from distsgd.runner.data.sampling import GlobalBatches
 from distsgd.runner.data.text import END, encode, shakespeare, text
 from distsgd.runner.data.tokens import Row, Tokens
+from distsgd.runner.data.unpacking import decompressed
 from distsgd.runner.errors import DataError
 
 STORY = "Once upon a time there was a naïve café.\n\nIt had — “of course” — one guest.\n" * 20
@@ -317,3 +319,12 @@ def test_a_tokenizer_that_is_none(kept, tmp_path):
         with refused(f"dataset.{next(iter(options))}", mentions=fact):
             shakespeare(**options)
     assert not kept.exists() or not [*kept.iterdir()]
+
+
+@pytest.mark.parametrize("pack", [bz2.compress, lzma.compress])
+def test_a_damaged_later_stream_is_refused(pack, tmp_path):
+    (file := tmp_path / "text.packed").write_bytes(
+        pack(b"first") + b"damaged" + pack(random.Random(0).randbytes(300_000))
+    )
+    with pytest.raises(DataError, match="damaged"):
+        decompressed(file)
