@@ -12,7 +12,7 @@ from distsgd.runner.machine import variables
 from distsgd.runner.plan import one_machine
 from distsgd.runner.plan.planned_run import PlannedRun, resolved
 from distsgd.runner.report.shards import refuse_unequal
-from distsgd.runner.request import flags
+from distsgd.runner.request import flags, short_names
 from distsgd.runner.request.catalogue import Study
 from distsgd.runner.request.compose import compose_all
 from distsgd.runner.request.mistakes import with_others
@@ -54,6 +54,7 @@ def make_plan(request: Request, on_composed: Callable[[list[Composed]], object] 
         raise with_others(error, dry, lambda rest: resolved(_composed(all_lines(rest))[:20])) from error
     by_folder: dict[Path, PlannedRun] = {}
     for run in (run for part in parts for run in part):
+        short_names.refuse_ambiguous(request, run.config)
         if (folder := run.folder) in by_folder:
             _refuse_idle_sweep(by_folder[folder].config, run.config)
             _note_same_graph(by_folder[folder].config, run.config)

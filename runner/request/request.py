@@ -3,7 +3,7 @@
 import os
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NamedTuple, Self
 
@@ -36,6 +36,7 @@ class Request:
     baseline: bool = False
     where: tuple[Setting, ...] = ()  # selects among the runs of a study
     size: tuple[float, float] | None = None  # of a study's figures
+    short_names: tuple[tuple[str, str], ...] = field(default=(), compare=False)  # as typed, each with its key
 
     @classmethod
     def of(cls, words: Iterable[str]) -> Self:

@@ -13,9 +13,9 @@ from distsgd.runner.errors import ConfigError
 from distsgd.runner.request.compose import compose_all
 from distsgd.runner.request.request import Request, Setting
 from distsgd.runner.request.typed import TOP, built_in_options
-from distsgd.runner.settings.config import conf_dir, select
+from distsgd.runner.settings.config import conf_dir, has, select
 from distsgd.runner.settings.identity import VIRTUAL_GROUPS
-from distsgd.runner.settings.schema import Composed
+from distsgd.runner.settings.schema import Composed, Settings
 
 FOREIGN_NAMES = {  # our key -> what other programs call it
     "optimizer.lr": ["learning_rate", "eta"],
@@ -55,7 +55,23 @@ def in_full(request: Request, lines_of: Callable[[Request], list[Request]] = lam
         key = _full_key(setting, configs) if setting in short else _key_of_letter(setting.key, configs)
         return Setting(key, setting.value) if key else setting
 
-    return replace(request, settings=tuple(map(expand, request)))
+    settings = tuple(map(expand, request))
+    names = tuple((typed.key, full.key) for typed, full in zip(request, settings, strict=True) if typed in short)
+    return replace(request, settings=settings, short_names=names)
+
+
+def refuse_ambiguous(request: Request, config: Settings) -> None:
+    """Refuse a short name that was taken for an option's key, if the user's class has such an argument too."""
+    for name, key in request.short_names:
+        for other in _arguments_called(name, config) - {key}:
+            raise ConfigError(name, ..., f"could be {other} or {key}", "write one of them")
+
+
+def _arguments_called(name: str, config: Settings) -> set[str]:
+    """Return the keys of such arguments of the typed classes. This imports them."""
+    targets = {key: select(config, key) for key in config.typed if key.endswith("._target_") and has(config, key)}
+    classes = {key.removesuffix("._target_"): target for key, target in targets.items() if target}
+    return {f"{path}.{name}" for path, target in classes.items() if name in parameters_of(locate(target, path))}
 
 
 def _is_short(setting: Setting) -> bool:
@@ -74,11 +90,7 @@ def _of_own_code(setting: Setting, configs: Sequence[Composed], lines: Sequence[
     """
     if any(key.endswith(f".{setting.key}") for config in configs for key in _keys(config)):
         return None
-    meant = set()
-    for config in _chosen_options(lines, with_targets=True):
-        for path in (key.removesuffix("._target_") for key in config.typed if key.endswith("._target_")):
-            if setting.key in parameters_of(locate(select(config, path)["_target_"], path)):
-                meant.add(f"{path}.{setting.key}")
+    meant = {key for each in _chosen_options(lines, with_targets=True) for key in _arguments_called(setting.key, each)}
     if len(meant) > 1:
         raise setting.refusal(f"could be {' or '.join(sorted(meant))}", "write one of them")
     return meant.pop() if meant else None

@@ -1,8 +1,10 @@
 """A short key expands to the only key of that name; otherwise the error lists the candidates."""
 
 import pytest
+from refusals import refused
 
 from distsgd.runner.errors import ConfigError
+from distsgd.runner.plan.plan import make_plan
 from distsgd.runner.request.parsing import parse
 from distsgd.runner.request.request import Request
 from distsgd.runner.request.short_names import in_full
@@ -46,3 +48,11 @@ def test_otherwise_what_to_type_is_told(typed: str) -> None:
 def test_an_argument_of_a_users_class_has_a_short_name():
     own = "algorithm=distsgd.algorithms.sgp:SGP"
     assert parse([own, "overlap=1"]) == parse([own, "algorithm.overlap=1"])
+
+
+def test_a_name_of_both_the_users_class_and_an_option_is_refused(tmp_path, monkeypatch):
+    source = "from dataclasses import dataclass\nfrom distsgd.algorithms.allreduce import AllReduce\n"
+    (tmp_path / "heavy.py").write_text(f"{source}@dataclass\nclass Heavy(AllReduce):\n    momentum: float = 0.9\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    with refused("momentum", mentions=["algorithm.momentum", "optimizer.momentum"]):
+        make_plan(parse(["algorithm=heavy:Heavy", "nodes=2", "momentum=0.5", f"results_dir={tmp_path}"]))
