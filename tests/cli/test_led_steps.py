@@ -28,13 +28,15 @@ def freeze_for_some_steps(machines, frozen, first):
 @pytest.mark.parametrize("adapter", [*FRAMEWORKS, "trl", "pytorch"])
 def test_a_machine_comes_late_and_freezes_and_then_the_first_is_killed(machines, adapter):
     """The samples have unequal numbers of tokens, and one layer is unused."""
-    words = command(adapter, epochs=10, has_unused=True, **(PLAIN if adapter == "pytorch" else {}))
+    words = command(adapter, epochs=14, has_unused=True, **(PLAIN if adapter == "pytorch" else {}))
     expected = alone(machines, words)
     first = machines.join(words, *EXACT, **PACE)
     machines.until_batches(first, 6)
     (machines.folder / "pause").touch()
     second = machines.join(words, *EXACT, **PACE)
     machines.until_said(second, "% of each step")
+    enough = len(second.samples) + 90  # it must save more time than its freezing costs, or it would have to rest
+    machines.until(lambda: len(second.samples) > enough)
     freeze_for_some_steps(machines, second, first)
     machines.until_batches(second, 9)
     first.signal_command()

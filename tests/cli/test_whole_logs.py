@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 def with_same_logs(machines, words, *flags, trouble=lambda *_: None):
     """Return the first machine."""
     (alone := machines.add()).start(*words)
-    first, second = (machines.join(words, *EXACT, "--machines", "2", *flags, SAMPLE_S="0.01") for _ in range(2))
+    first, second = (machines.join(words, *EXACT, "--machines", "2", *flags, SAMPLE_S="0.02") for _ in range(2))
     trouble(first, second)
     assert machines.ends(alone, first) == [0, 0], machines.outputs
     found, expected = (torch.load(each.folder / "logs.pt") for each in (first, alone))
@@ -25,7 +25,7 @@ def with_same_logs(machines, words, *flags, trouble=lambda *_: None):
 def test_cut_batches_in_led_steps(machines, adapter):
     def freeze(first, second):
         machines.until_said(first, "cuts the batches")
-        machines.until_batches(second, 4)
+        machines.until_batches(first, 8)
         second.signal_command(signal.SIGSTOP)
         machines.until_batches(first, 4)
         second.signal_command(signal.SIGCONT)
