@@ -35,7 +35,7 @@ OPTIONAL = {  # the code has a fallback for these, or only recognizes them. An o
     "torch._C": "_is_cow_tensor _storage_Use_Count",
     "torch.ops.mkldnn": "_linear_pointwise",
     "torch._C._autograd": "_top_saved_tensors_default_hooks",
-    "torch._C._functions.MulBackward0": "_input_metadata",
+    "torch._C._functions.MulBackward0": "_input_metadata _saved_self _saved_other",
     "torch.ops.aten.add.Tensor": "_schema",
     "torch._C._functions.NllLossBackward0": """
         _saved_reduction _saved_ignore_index _saved_target _saved_weight _saved_total_weight""",
@@ -67,7 +67,8 @@ NOT_TORCHS = """
     _from_model_config _processes _commit_hash _Written _keys_to_ignore_on_save _drop_last _current_frames
     _make _metrics _total_train_tokens _buffered_inputs _on_before_batch_transfer _DataLoaderIterDataFetcher _Batches
     _FabricModule _save_distributed_checkpoint _n_gpu _raw_saved_ _Count _inst _Replaced _Listing
-    _total_loss_scalar _globalstep_last_logged _current_fx_name _metric_attributes
+    _total_loss_scalar _globalstep_last_logged _current_fx_name _metric_attributes _initialized
+    _reductions _update_count _computed _forward_cache _to_sync
 """
 NOT_TORCHS += " ".join(f"{each.needed} {each.needed_for_elastic}".replace(".", " ") for each in SUPPORTED.values())
 ENTRIES = [

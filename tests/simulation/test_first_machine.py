@@ -92,7 +92,7 @@ def test_the_next_machine_takes_over_from_a_lost_first_one_and_hands_back(seed):
     ("habit", "fix"),
     [
         ("breaks", (AtPlace, "_announce_end", "loop.ownership and loop.is_added", "False")),
-        ("asks to stop", (AtPlace, "request_stop", " and not self.loop.is_added", "")),
+        ("asks to stop", (AtPlace, "_do_all_stop", " and not self._loop.is_added", "")),
         ("hangs", (Membership, "_check_wait", "self.hanging and self.has_state", "False")),
         ("is much faster", (quotas, "useless", " if rank != owner}", "}")),
     ],

@@ -8,7 +8,7 @@ import pytest
 from refusals import refused
 
 from distsgd.core.conf import yaml_files
-from distsgd.runner.request import catalogue, option_files
+from distsgd.runner.request import catalogue
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.request import Request
 
@@ -112,7 +112,7 @@ def test_what_is_no_yaml_is_told_with_its_line(text: str, line: int, fact: str, 
 
 
 def test_what_hydra_alone_would_read_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(option_files, "notes", told := {})
+    monkeypatch.setattr("distsgd.runner.data.files.notes", told := {})
     write(tmp_path, "config.yaml", "epochs: 3\n")
     write(tmp_path, "experiment/mine.yaml", "# @package _global_\nhydra:\n  sweeper:\n    params:\n      seed: 0,1\n")
     with refused(tmp_path / "experiment/mine.yaml", mentions="-m experiment=mine seed="):
