@@ -51,7 +51,7 @@ def draw(
     """
     by, panels = frames.full_names(by, runs), frames.full_names(panels, runs)
     if x is not None and x not in ("staleness", *SO_FAR):
-        [x] = frames.full_names([x], runs) or ()
+        x = frames.full_name(x, runs)
     check_axes(x, y, own_values.names_in(run.summary for run in runs))
     require(not ends or x in SO_FAR, "--ends", ..., "plots final scores against a cost", f"add --x {', '.join(SO_FAR)}")
     require(target is not None or y not in TO_A_TARGET, "--y", y, "needs a target", "add one, such as --target 0.8")

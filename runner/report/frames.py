@@ -131,9 +131,13 @@ def _configured(key: str, finished: list[Run], lacking: Sequence[StandIn]) -> di
     return found | {id(run): values[run.folder] for run in finished if run.folder in values}
 
 
+def full_name(name: str, runs: Sequence[Run]) -> str:
+    """Expand the short name of a setting."""
+    return name if name in SETTINGS else in_full(name, runs)
+
+
 def full_names(names: Sequence[str] | None, runs: Sequence[Run]) -> list[str] | None:
-    """Expand the short names of settings."""
-    return None if names is None else [name if name in SETTINGS else in_full(name, runs) for name in names]
+    return None if names is None else [full_name(name, runs) for name in names]
 
 
 def has_finished(run: Row) -> bool:
