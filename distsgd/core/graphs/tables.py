@@ -177,14 +177,16 @@ def _not_square(rows: list[Row]) -> GraphError:
 
 
 def _neighbours_by_place(lists: list[list[str]]) -> list[list[str]]:
-    """If row i lists the neighbours of node i, who all list it too, return each row after its node. Else return []."""
+    """If row i lists the neighbours of node i, who all list it too, return each row after its node. Else return [].
+
+    Either every row also lists its own node, or none does.
+    """
     numbers = [[str(whole_number(cell)) for cell in cells] for cells in lists]
     for first in (0, 1):
-        neighbours = {str(node): others for node, others in enumerate(numbers, first)}
-        if _is_mutual(neighbours) and all(
-            len({*others} - {node}) == len(others) for node, others in neighbours.items()
-        ):
-            return [[node, *others] for node, others in neighbours.items()]
+        rows = {str(node): row for node, row in enumerate(numbers, first)}
+        are_alike = len({node in row for node, row in rows.items()}) == 1
+        if are_alike and _is_mutual(rows) and all(len({*row}) == len(row) for row in numbers):
+            return [[node, *(other for other in row if other != node)] for node, row in rows.items()]
     return []
 
 
