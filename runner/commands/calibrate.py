@@ -5,7 +5,6 @@ One run of the user's configuration measures the compute time. Runs of `runner.r
 
 import subprocess
 import sys
-from collections.abc import Sequence
 from datetime import datetime
 from pathlib import Path
 from statistics import median
@@ -18,7 +17,7 @@ from distsgd.runner.cluster.links import Link
 from distsgd.runner.commands.options import user_errors
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.request.parsing import parse_settings
-from distsgd.runner.request.request import Request, Setting
+from distsgd.runner.request.request import Request
 from distsgd.runner.request.typed import refuse_sweeps
 from distsgd.runner.runs.files import read_rows, write_output
 from distsgd.runner.runs.folder import RunFolder
@@ -30,7 +29,7 @@ lazy from distsgd.runner.request.compose import compose
 
 PROBES = {"exchange": "Exchanges", "all-reduce": "Reductions"}
 LENGTHS = (1, 1_000_000, 4_000_000)  # float32 numbers per message: the first shows latency, the others bandwidth
-PROBE = ("dataset=digits", "model=mlp", "model.hidden=[16]", "batch_size=8")
+PROBE = {"dataset": "digits", "model": "mlp", "model.hidden": [16], "batch_size": 8}
 HARDWARE = {"nodes", "gpus_per_node", "launcher", "cluster", "failures", "device", "backend", "threads_per_worker"}
 IGNORED = {"steps", "epochs", "tokens", "evaluation", "results_dir", "rerun", "record_every", "warmup_iterations"}
 WARM_UP, TRIES = 5, 4
@@ -52,23 +51,21 @@ def calibrate(
     with user_errors():
         request = parse_settings(typed or ()).keeping(lambda each: each.group not in IGNORED)
         refuse_sweeps(request, "calibrate")
-        words = Request(request.settings, flags=request.flags, is_sweep=request.is_sweep).words
-        machines = [str(each) for each in request if each.group in HARDWARE]
-        common = [f"steps={steps}", "record_every=1", "evaluation.own=end"]
-        common += [f"--config-dir={folder}" for folder in request.folders]
-        planned = _planned([*words, *common])
+        common = Request.of_values({"steps": steps, "record_every": 1, "evaluation.own": "end"})
+        machines = Request(tuple(each for each in request if each.group in HARDWARE), request.folders)
+        planned = _planned(request + common)
         nodes = planned.nodes
         if planned.launcher.rendezvous:
-            common.append("rerun=true")  # the meeting place may hold an earlier measurement
-            machines = [word for word in machines if Setting.of(word).group != "failures"]
+            common = common.with_values({"rerun": "true"})  # the meeting place may hold an earlier measurement
+            machines = machines.keeping(lambda each: each.group != "failures")
         results = directory / "measured" / f"{name}-{datetime.now():%Y-%m-%dT%H-%M-%S}"
-        probing = [*machines, *PROBE, *common]
+        probing = machines.with_values(PROBE) + common
         if planned.launcher.node_rank:
-            for line in ([*words, *common], *(_sweep(kind, probing) for kind in PROBES)):
-                _call("main", *line, f"results_dir={results}")
+            for each in (request + common, *(_sweep(kind, probing) for kind in PROBES)):
+                _call("main", *each.with_values({"results_dir": results}).words)
             typer.echo("Done. Machine 0 writes the cluster file")
             return
-        [run] = _run([*words, *common], results / "own")
+        [run] = _run(request + common, results / "own")
         links = {kind: _measure_link(kind, nodes, probing, results / kind) for kind in PROBES}
         config, compute = run.config(), fit_compute(_columns(run, "compute_s", "data_s"))
         typer.echo(f"compute: {1e3 * compute.seconds:.3f} ms per iteration, sigma {compute.sigma:.2f}")
@@ -84,10 +81,10 @@ def calibrate(
         typer.echo(f"Wrote {path}. Use it with: launcher=simulated cluster={name} --config-dir {directory}")
 
 
-def _measure_link(kind: str, nodes: int, words: list[str], results: Path) -> Link:
+def _measure_link(kind: str, nodes: int, probing: Request, results: Path) -> Link:
     """Time one kind of operation for several message sizes, then fit and print a link."""
     for attempt in range(TRIES):  # other programs may disturb a measurement
-        runs = _run(_sweep(kind, words), results / str(attempt))
+        runs = _run(_sweep(kind, probing), results / str(attempt))
         seconds = {4 * run.config().algorithm["length"]: _operation_s(run) for run in runs}
         try:
             link = fit_link(kind, nodes, seconds)
@@ -103,9 +100,9 @@ def _measure_link(kind: str, nodes: int, words: list[str], results: Path) -> Lin
     return link
 
 
-def _sweep(kind: str, words: list[str]) -> list[str]:
-    probe = f"algorithm._target_=distsgd.runner.runtimes.probes.{PROBES[kind]}"
-    return ["-m", probe, f"+algorithm.length={','.join(map(str, LENGTHS))}", *words]
+def _sweep(kind: str, probing: Request) -> Request:
+    probe, lengths = f"distsgd.runner.runtimes.probes.{PROBES[kind]}", ",".join(map(str, LENGTHS))
+    return probing.with_values({"algorithm._target_": probe, "+algorithm.length": lengths}).as_sweep()
 
 
 def _sends_at_once(run: RunFolder) -> bool:
@@ -119,9 +116,9 @@ def _operation_s(run: RunFolder) -> float:
     return float(median(waits.mean(axis=0) if _sends_at_once(run) else waits.min(axis=0)))
 
 
-def _planned(typed: list[str]) -> Config:
+def _planned(request: Request) -> Config:
     """Resolve a configuration. Refuse one whose links cannot be measured."""
-    [(composed, _), *_] = compose(Request.of([*typed, "dry_run=true"]))
+    [(composed, _), *_] = compose(request.with_values({"dry_run": "true"}))
     config = resolve(composed)
     if config.nodes < 2 or config.gpus_per_worker != config.gpus_per_node:
         problem = "links are measured between two or more nodes that each act as one worker"
@@ -129,9 +126,9 @@ def _planned(typed: list[str]) -> Config:
     return config
 
 
-def _run(typed: Sequence[str], results: Path) -> list[RunFolder]:
+def _run(request: Request, results: Path) -> list[RunFolder]:
     """Run an experiment with any launcher, wait for it, and return its runs."""
-    _call("main", *typed, f"results_dir={results}")
+    _call("main", *request.with_values({"results_dir": results}).words)
     runs = [RunFolder(folder) for folder in sorted(results.glob("runs/*/*"))]
     if not all(run.summary_file.exists() for run in runs):  # they are queued on SLURM
         _call("experiments", "wait", "--results-dir", str(results))
