@@ -14,7 +14,7 @@ from distsgd.errors import as_typed, require
 from distsgd.runner.commands.options import settled
 from distsgd.runner.report.tables import LISTED
 from distsgd.runner.report.unfinished import reason_of
-from distsgd.runner.request.from_python import plain
+from distsgd.runner.request.from_python import import_path, plain
 from distsgd.runner.request.request import Setting
 from distsgd.runner.request.typed import TOP, built_in_options
 from distsgd.runner.runs.differences import differing
@@ -116,7 +116,8 @@ def conditions_in(where: Mapping[str, Any] | str | Iterable[str], prefix: str = 
                 conditions += conditions_in(value, f"{prefix}{key}.")
             else:  # a list may also be one value, as in model.hidden
                 wanted = [value, *(value if isinstance(value, list | set) else ())]
-                conditions.append((f"{prefix}{key}", [*map(as_typed, wanted)]))
+                texts = [import_path(key, each) if callable(each) else as_typed(each) for each in wanted]
+                conditions.append((f"{prefix}{key}", texts))
         return conditions
     for text in where if isinstance(where, Iterable) and not isinstance(where, str) else [where]:
         is_condition = re.fullmatch(r"[\w.]+=(?!=).*", str(text))

@@ -72,7 +72,7 @@ def _words(key: str, value: Any, is_sweep: bool = False) -> Iterator[str]:
     elif isinstance(value, list) and key in typed.TOP:
         raise ConfigError(key, value, "takes one value, because one call is one run", "use distsgd.sweep for several")
     elif callable(value) and re.fullmatch(own_code.GROUPS, key):
-        yield f"{key}._target_={_import_path(key, value)}"
+        yield f"{key}._target_={import_path(key, value)}"
     elif value is None and (conf_dir() / key / "none.yaml").exists():
         yield f"{key}=none"
     elif value is not None or key != "experiment":
@@ -81,7 +81,7 @@ def _words(key: str, value: Any, is_sweep: bool = False) -> Iterator[str]:
 
 def _swept_value(key: str, value: Any) -> str:
     if callable(value) and re.fullmatch(own_code.GROUPS, key):
-        return ":".join(_import_path(key, value).rsplit(".", 1))
+        return ":".join(import_path(key, value).rsplit(".", 1))
     settings = [*map(Setting.of, _words(key, value))]
     remedy = f'put the lists inside, as in {key}={{"name": [1, 2]}}'
     require([each.key for each in settings] == [key], key, value, "cannot be one value of a sweep", remedy)
@@ -107,7 +107,7 @@ def _literal(key: str, value: Any) -> str:
     if isinstance(value, dict):
         return as_typed({_dict_key(key, name): _literal(f"{key}.{name}", each) for name, each in value.items()})
     if key.endswith("._target_"):
-        return _import_path(key, value)
+        return import_path(key, value)
     remedy = 'use numbers, text, paths, lists and dicts; write the object Name(a=1) as {"_target_": Name, "a": 1}'
     raise ConfigError(key, ..., f"a value of type {type(value).__name__} cannot be saved in config.yaml", remedy)
 
@@ -132,7 +132,7 @@ def _dict_key(key: str, name: object) -> str:
     return as_typed(name)
 
 
-def _import_path(key: str, code: Any) -> str:
+def import_path(key: str, code: Any) -> str:
     """Return the name by which other processes can import a class or a function."""
     module, name = str(getattr(code, "__module__", "")), getattr(code, "__qualname__", "")
     remedy = 'pass the class or function itself, or {"_target_": Name, "a": 1} for Name(a=1)'

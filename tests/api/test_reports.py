@@ -1,6 +1,7 @@
 """`distsgd.table` and `distsgd.plot` return what the commands write."""
 
 import io
+from importlib import import_module
 from pathlib import Path
 
 import pandas as pd
@@ -81,3 +82,13 @@ def test_short_names_work_in_tables_and_figures(tmp_path):
     pd.testing.assert_frame_equal(short, full)
     assert len(distsgd.table(where={"period": 2}, results_dir=results)) == 1
     assert [*distsgd.plot(x="period", y="loss", results_dir=results).axes[0].lines[0].get_xdata()] == [2, 4]
+
+
+def test_a_class_selects_its_runs(tmp_path, monkeypatch):
+    (tmp_path / "own_method.py").write_text("from distsgd.algorithms.sgp import SGP\nclass Mine(SGP): ...\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    mine, results = import_module("own_method").Mine, tmp_path / "own"
+    settings = {"problem": "quadratic", "launcher": "simulated", "topology": "ring", "nodes": 3, "steps": 4}
+    distsgd.sweep([mine, "dpsgd"], **settings, results_dir=results)
+    assert [*distsgd.runs(where={"algorithm": mine}, results_dir=results).algorithm] == ["own_method.Mine"]
+    assert len(distsgd.table(where={"algorithm": mine}, results_dir=results)) == 1
