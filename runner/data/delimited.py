@@ -48,7 +48,8 @@ def rows(content: str, path: Path, ending: str, reading: Reading) -> Iterator[tu
         reading.correct("text_markup")
     for line, row in cells if len(names) > 1 else ():
         spanned = lines[line - 1 : line + sum(cell.count("\n") for cell in row)]
-        if spanned[1:] and all(each.count(separator) == len(names) - 1 for each in spanned):
+        has_lines = any("\n" in cell.strip() for cell in row)
+        if has_lines and all(each.count(separator) == len(names) - 1 for each in spanned):
             reading.note("a quoted text spans lines that look like rows; check for a stray quote", f"{path}:{line}")
     for line, row in _body(cells, names.index(name), path, reading):
         yield line, dict(zip(names, row, strict=False))

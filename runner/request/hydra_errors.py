@@ -99,7 +99,8 @@ def _by_text(text: str, words: list[str]) -> ConfigError:
         remedy = "put your settings in a preset, DIR/experiment/mine.yaml, and type experiment=mine --config-dir DIR"
         return ConfigError(flag[1], flag[2], "is not a complete configuration", remedy)
     if sweep := re.match("(?:Ambiguous value for argument|Sweep parameters) '(.*)'", text):
-        return refusal(sweep[1], "several values are a sweep, which needs -m", "add -m, or write key=[a,b]")
+        one = """'key="a,b"'""" if Setting.of(sweep[1]).is_under("launcher.variables") else "key=[a,b]"
+        return refusal(sweep[1], "several values are a sweep, which needs -m", f"add -m, or write {one}")
     if text.startswith("Config group override"):
         word = next((word for word in words if (conf_dir() / Setting.of(word).key).is_dir()), "a group")
         return refusal(word, "must be the name of an option", "--help lists them")

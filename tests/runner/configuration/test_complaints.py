@@ -134,6 +134,7 @@ MISTAKES = {  # command line -> the key or key=value that is refused, then facts
     "results_dir=~/x": ["results_dir=~/x", "quotes", "'~/a b'"],
     "algorithm=sgp,dpsgd": ["algorithm=sgp,dpsgd", "-m"],
     "seed=0,1": ["seed=0,1", "-m", "key=[a,b]"],
+    "+launcher.variables.UCX_TLS=cuda_copy,rc": ["+launcher.variables.UCX_TLS=cuda_copy,rc", """'key="a,b"'"""],
     "seed=1 optimizer=3": ["optimizer=3", "option"],
     "~optimizer.nesterov": ["~optimizer.nesterov", "set it"],
     "-m seed=0,1 nodes=2,none": ["nodes=2,none", "whole number"],

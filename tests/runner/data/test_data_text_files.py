@@ -125,6 +125,12 @@ def test_a_quoted_text_that_may_have_swallowed_rows_is_pointed_out(tmp_path):
     assert [*reading.findings["notes"].values()] == [f"{path}:2"]
 
 
+def test_a_quoted_text_that_ends_with_a_line_break_is_ordinary(tmp_path):
+    path, reading = write(tmp_path / "a.csv", 'text,kind\n"well, why?\n",a\nsecond,b\n'), Reading()
+    assert len([*documents(path, reading)]) == 2
+    assert not reading.findings["notes"]
+
+
 def test_without_a_column_a_file_is_plain_text(tmp_path):
     data = text(root=str(write(tmp_path / "a.json", LINES)), length=2, column=None)
     assert (decode(np.concatenate([data.train.some(), data.test.some()])), data.corrections) == ([LINES], ())
