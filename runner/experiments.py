@@ -29,7 +29,7 @@ from distsgd.runner.report.unfinished import left_out
 from distsgd.runner.runs import archives
 from distsgd.runner.runs.order import unknown_name
 from distsgd.runner.runs.run import STATUSES
-from distsgd.runner.version import full
+lazy from distsgd.runner.version import full
 
 TableFormat = Annotated[Format | None, option("The output format.", "--format", default="terminal, or from --output")]
 Output = Annotated[Path | None, options.output_option("standard output")]

@@ -7,12 +7,12 @@ import os
 import signal
 import sys
 
-from distsgd.runner import version
 from distsgd.runner.commands import help as helps
-from distsgd.runner.commands.running import launch, prepare, report
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.machine import terminal, variables
 from distsgd.runner.request.parsing import parse
+lazy from distsgd.runner import version
+lazy from distsgd.runner.commands.running import launch, prepare, report
 
 
 def main() -> None:

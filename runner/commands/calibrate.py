@@ -21,11 +21,11 @@ from distsgd.runner.request.request import Request
 from distsgd.runner.request.typed import refuse_sweeps
 from distsgd.runner.runs.files import read_rows, write_output
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.runs.meeting import apart
 from distsgd.runner.settings.schema import Config
 lazy from distsgd.runner.cluster.calibration import cluster_file, fit_compute, fit_link, operation_s
 lazy from distsgd.runner.configuration.resolve import resolve
 lazy from distsgd.runner.request.compose import compose
+lazy from distsgd.runner.runs.meeting import apart
 
 PROBES = {"exchange": "Exchanges", "all-reduce": "Reductions"}
 LENGTHS = (1, 1_000_000, 4_000_000)  # float32 numbers per message: the first shows latency, the others bandwidth

@@ -23,12 +23,12 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import unknown_name
 from distsgd.runner.runs.run import Run
 from distsgd.runner.studies import missing
-from distsgd.runner.studies.figure_files import save_figure, save_table
 lazy from distsgd.runner.claims.published import beside_measured, systems_of
 lazy from distsgd.runner.claims.register import judge
 lazy from distsgd.runner.report import maps
 lazy from distsgd.runner.report.page import Page, Section, picture
 lazy from distsgd.runner.studies.deviations import deviations_of, paper_setting
+lazy from distsgd.runner.studies.figure_files import save_figure, save_table
 lazy from distsgd.runner.studies.presentation import figures_of, table_of
 lazy from distsgd.runner.studies.setups import ClusterRuns
 lazy from distsgd.runner.studies.study_runs import cells_of, deviation_notes, found

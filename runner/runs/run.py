@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any
 
 from distsgd.core.conf.secrets import is_exposed
-from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.core.text import read_text
 from distsgd.runner.machine.locks import deserted, lock_file
 from distsgd.runner.runs import configured, own_values
@@ -24,6 +23,7 @@ from distsgd.runner.runs.order import as_meant, is_number, shorten
 from distsgd.runner.runs.throughput import rates_of
 from distsgd.runner.settings.identity import PROVENANCE, identity, method, named_today
 from distsgd.runner.settings.setting import Setting
+lazy from distsgd.core.elastic.rendezvous import Rendezvous
 
 STATUSES = ("queued", "running", "finished", "failed", "interrupted")
 ACTIVE = ("queued", "running")
