@@ -70,8 +70,9 @@ def _to_continue(known: Sequence[StartedRun], command: str, typed_in: str, plan:
     if any(map(keep_success, folders)):
         say(f"{run.place} has finished, so this begins A NEW RUN")
         return None
-    described = [read_json(file) or {} for folder in folders for file in folder.glob("training-*.json")]
-    if plan.settings.get("check", True) and (edited := [name for each in described for name in edited_files(each)]):
+    described = [file for folder in folders for file in folder.glob("training-*.json")]
+    edited = [name for file in described for name in edited_files(read_json(file) or {}, file.parent)]
+    if edited and plan.settings.get("check", True):
         remedy = f"`distsgd start {shlex.quote(run.place)} --set check=false` continues that with the new code"
         say(f"{edited[0]} has changed, so this begins A NEW RUN. The checkpoint of the last one stays; {remedy}")
         return None

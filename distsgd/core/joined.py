@@ -6,6 +6,7 @@ such as torchrun, may stand between the two.
 checkpoint/       the last state of this machine
 final/            the final model of each training
 training-0.json   what that training was when it last saved: its settings, data, script and versions
+outputs           the JSON files among the script's arguments that it has written, and that are therefore no code
 outcome.json      the command's report
 trainings.json    for each training of this start: `begun_at`, `last_step_at` or null, that `step`, whether this start
                   `has_trained` it, and the `paths` where its results may lie. It outlives later reports

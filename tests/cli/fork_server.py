@@ -121,7 +121,7 @@ def run(words, startup):
         sys.excepthook = functools.partial(startup["end_with"], sys.excepthook)
         atexit.register(startup["note_missing_module"])
         sys.argv = words
-        startup["begin_muting"]()
+        startup["watch_files"]()
     if words[0] == "-m":
         sys.argv = words[1:]
         sys.modules.pop(words[1], None)

@@ -75,9 +75,10 @@ def is_explained(error: BaseException) -> bool:
     return False
 
 
-def begin_muting() -> None:
+def watch_files() -> None:
     with contextlib.suppress(ImportError, SyntaxError):  # this Python lacks distsgd
         importlib.import_module("distsgd.integrations.muting.stages").MUTING.start()
+        importlib.import_module("distsgd.core.own_code").JSON_ARGUMENTS.watch()
 
 
 def note_missing_module() -> None:
@@ -99,5 +100,5 @@ if __name__ == "sitecustomize":
         sys.meta_path.insert(0, Finder())
         sys.excepthook = functools.partial(end_with, sys.excepthook)
         atexit.register(note_missing_module)
-        begin_muting()
+        watch_files()
     run_the_hidden_one()

@@ -12,6 +12,7 @@ from torch.optim.lr_scheduler import LRScheduler
 from torch.utils.data import TensorDataset
 
 from distsgd.core.files import Row
+from distsgd.core.joined import Joined
 from distsgd.core.own_code import CODE, checksum_of, own_code
 from distsgd.errors import ConfigError
 from distsgd.own_loop.diagnosis.checks import differences
@@ -38,13 +39,13 @@ def script() -> str:
     return str(getattr(sys.modules["__main__"], "__file__", None) or "")
 
 
-def described(settings: Mapping[str, object], shared: Sequence[object]) -> dict[str, str]:
+def described(settings: Mapping[str, object], shared: Sequence[object], launcher: Joined) -> dict[str, str]:
     found = {key: str(value) for key, value in settings.items()}
     for each in (each for each in shared if isinstance(each, LRScheduler)):
         for key, value in vars(each).items():
             if isinstance(value, int | float | str | dict) and not key.startswith("_") and key not in COUNTERS:
                 found[f"{key}{OF_SCHEDULER}{type(each).__name__}"] = str(value)
-    return found | {ARGUMENTS: _arguments()} | program() | own_code(script())
+    return found | {ARGUMENTS: _arguments()} | program() | own_code(script(), launcher)
 
 
 def _arguments() -> str:

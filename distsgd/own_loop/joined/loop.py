@@ -76,7 +76,7 @@ class JoinedLoop:
         if self.reporter.outcome is not Outcome.STARTING:
             return
         length = {} if step else {"number of steps": total}  # a script that resumes may begin in a later epoch
-        self._described = description.described(length | loop.settings, loop.shared) | self._described
+        self._described = description.described(length | loop.settings, loop.shared, self.joined) | self._described
         has_finished = bool(loop.kept and loop.kept.exists)
         saved_step = loop.local.of_first(checkpoints.newest_step(self.folder))
         if has_finished or saved_step > 0:
