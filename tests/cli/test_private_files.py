@@ -162,11 +162,26 @@ def test_what_follows_the_load_of_a_false_checkpoint_is_false(is_false):
     ("name", "is_result"),
     [
         *((name, True) for name in ("out/best.pt", "cached_model.pt", "/data/run/log.csv", "~/runs/log.csv")),
-        *((name, False) for name in ("data_cache/x.npy", "wandb/x", "x.lock", "/dev/null", "~/.netrc", "../other")),
-        ("../other/events.out.tfevents.1", True),
+        *((name, False) for name in ("data_cache/x.npy", "wandb/x", "x.lock", "/dev/null", "~/.netrc", "/tmp")),
+        *((name, True) for name in ("../other", "/tmp/out/log.csv", "/var/tmp/model.pt", "/tmp/tmp_trainer/x")),
+        *((name, False) for name in ("../tmp0a1b2c3d/x", "../tmp0a1b2c3d.ptx", "/tmp/torchinductor_user/x.py")),
+        ("../tmp0a1b2c3d/events.out.tfevents.1", True),
     ],
 )
 def test_caches_and_temporary_files_are_no_results(name, is_result, monkeypatch):
     monkeypatch.setenv("HOME", "/home/user")  # the real one may be a temporary folder
     with in_folder():
         assert (Path(name).expanduser().absolute() in Scope([])) == is_result
+
+
+def test_other_programs_find_the_temporary_files_of_a_muted_script():
+    with (
+        tempfile.TemporaryDirectory(prefix="parent-") as earlier,
+        in_folder(),
+        muted(),
+        tempfile.TemporaryDirectory(prefix="build-") as folder,
+        tempfile.NamedTemporaryFile(prefix="source-") as file,
+    ):
+        for path in (Path(earlier, "x"), Path(folder, "x"), Path(file.name)):
+            path.write_text("written")
+            assert subprocess.check_output(["cat", path]) == b"written"

@@ -31,7 +31,6 @@ PATHS: dict[str, dict[str, dict[str, Choice | None]]] = {  # by module and funct
         **{name: {"path": READ} for name in ("stat", "lstat", "access", "readlink", "chdir", "statvfs")},
         **{name: {"path": READ} for name in ("listxattr", "getxattr")},
         **{name: {"path": UPDATE} for name in ("chmod", "chown", "utime", "truncate", "setxattr")},
-        "mkdir": {"path": MAKE},
         "link": {"src": READ, "dst": WRITE},
         "symlink": {"src": None, "dst": WRITE},
     },
@@ -66,6 +65,7 @@ def divert_to(files: PrivateFiles | None) -> None:
         _replace(builtins, "open", _open)
         vars(io)["open"] = builtins.open
         _replace(os, "open", _os_open)
+        _replace(os, "mkdir", _mkdir)
         _replace(os, "listdir", _listdir)
         _replace(os, "scandir", _scandir)
         for name in ("remove", "unlink", "rmdir"):
@@ -167,7 +167,22 @@ def _os_open(files: PrivateFiles, call: Call, /, path: Any, flags: int, *rest: A
     writes = flags & (os.O_ACCMODE | os.O_CREAT)
     update = APPEND if flags & os.O_APPEND else UPDATE
     choice = WRITE if flags & (os.O_TRUNC | os.O_EXCL) else update if writes else READ
+    if flags & os.O_EXCL and rest == (0o600,):
+        _note_temporary(files, path)
     return call(_chosen(files, choice, path), flags, *rest, **options)
+
+
+def _mkdir(files: PrivateFiles, call: Call, /, path: Any, *rest: Any, **options: Any) -> Any:
+    if rest == (0o700,):
+        _note_temporary(files, path)
+    return call(_chosen(files, MAKE, path), *rest, **options)
+
+
+def _note_temporary(files: PrivateFiles, given: Any) -> None:
+    """`tempfile` shows in the modes that it asks for. Other programs and native code must find what it makes."""
+    if path := _absolute(given):
+        with undiverted():
+            files.scope.note_temporary(path)
 
 
 def _delete(files: PrivateFiles, call: Call, /, path: Any, *rest: Any, **options: Any) -> None:

@@ -1,15 +1,22 @@
 """Tells a script's results from the files that any program may write: caches, temporary files and distsgd's own."""
 
 import os
+import re
+import stat
 import sys
 import tempfile
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 
 from distsgd.core.script_process import paths_outside
 
-SYSTEM = "/dev", "/proc", "/sys", "/run", "/tmp", "/var/tmp"
-CACHES = "HF_HOME", "TORCH_HOME", "XDG_CACHE_HOME", "TRITON_CACHE_DIR", "TORCH_EXTENSIONS_DIR"
+SYSTEM = "/dev", "/proc", "/sys", "/run"
+TEMPORARY = "/tmp", "/var/tmp"  # scripts also put their results there
+OF_LIBRARIES = re.compile(r"(?!tmp_trainer)tmp[a-z0-9_]{8}(\..*)?|torchinductor_.*|ray")  # directly in those
+OWNER_ONLY = 0o700  # the mode of `tempfile.mkdtemp` and of `mktemp -d`
+CACHES = "HF_HOME", "TORCH_HOME", "XDG_CACHE_HOME"
+COMPILED = "TRITON_CACHE_DIR", "TORCH_EXTENSIONS_DIR", "TORCHINDUCTOR_CACHE_DIR"
 
 
 class Scope:
@@ -17,11 +24,19 @@ class Scope:
 
     def __init__(self, ours: Iterable[Path]) -> None:
         self.working_folder = Path.cwd()
-        free = [*SYSTEM, tempfile.gettempdir(), sys.prefix, *filter(None, map(os.environ.get, CACHES))]
+        self._temporary = {Path(each).resolve() for each in (*TEMPORARY, tempfile.gettempdir())}
+        free = [*SYSTEM, *map(str, self._temporary), sys.prefix, *filter(None, map(os.environ.get, CACHES + COMPILED))]
         self._rules = {Path("/"): True} | {Path(each).resolve(): False for each in free}
         self._rules |= {Path(each): True for each in paths_outside(sys.argv[1:]) if Path(each) not in self._rules}
         self._ours = {each.resolve() for each in ours}
         self._rules |= {self.working_folder: True} | dict.fromkeys(self._ours, False)
+        os.umask(umask := os.umask(0o077))
+        self._modes_tell = 0o777 & ~umask != OWNER_ONLY  # otherwise every folder has that mode
+
+    def note_temporary(self, path: Path) -> None:
+        """Note that `tempfile` makes this file or folder."""
+        if (path := path.resolve()).parent in self._temporary and not OF_LIBRARIES.fullmatch(path.name):
+            self._rules.setdefault(path, False)
 
     def __contains__(self, path: Path) -> bool:
         path = path.resolve()
@@ -30,5 +45,14 @@ class Scope:
         is_setting = path.is_relative_to(home := Path.home()) and str(path.relative_to(home)).startswith(".")
         folders = names[:-1] if path.suffix else names
         is_free = path.suffix == ".lock" or any("cache" in name.lower() or name == "wandb" for name in folders)
-        is_result = self._rules[folder] and not is_free and not (is_setting and folder == Path("/"))
+        is_users = self._rules[folder] or (folder in self._temporary and not self._is_temporary(folder, names))
+        is_result = is_users and not is_free and not (is_setting and folder == Path("/"))
         return is_result or ("tfevents" in path.name and folder not in self._ours)  # a script may upload them later
+
+    def _is_temporary(self, root: Path, names: tuple[str, ...]) -> bool:
+        """Another process may have made it."""
+        if not names or OF_LIBRARIES.fullmatch(names[0]):
+            return True
+        with suppress(OSError):
+            return self._modes_tell and (root / names[0]).stat().st_mode & ~stat.S_ISGID == stat.S_IFDIR | OWNER_ONLY
+        return False
