@@ -32,6 +32,7 @@ class Attempt:
     parts: dict[int, list[Part]] = field(default_factory=dict)  # of the last `share`, by rank
     owed_batches: int = 0  # among those
     missing: list[Part] = field(default_factory=list)  # of late machines, until this one has been given them
+    absent: set[int] = field(default_factory=set)  # the ranks that have not delivered their parts
     totals: dict[str, list[float]] = field(default_factory=dict)  # that all machines have counted, by what they count
     lacks_counts: bool = False  # of some machine, in those
     tokens: float | None = None  # of this machine, if the script divides the step's loss by their number

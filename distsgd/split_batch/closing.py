@@ -121,7 +121,8 @@ class Closer:
             self.orders.close(closing, gradient)
 
     def _closing(self, attempt: Attempt, is_empty: bool, saved_s: float) -> Closing:
-        return Closing(float(self.loss), self.rates.own(), saved_s, attempt.checksum, is_empty, self._logs, [])
+        ranks = [rank for rank in attempt.parts if rank not in attempt.absent]
+        return Closing(float(self.loss), self.rates.own(), saved_s, attempt.checksum, is_empty, self._logs, ranks, [])
 
     def follow(self, attempt: Attempt) -> Closing | None:
         """Take the first machine's rates, and its gradient unless this one has it. Return None if that is lost."""

@@ -31,6 +31,10 @@ NO_QUOTAS = (
 COARSE_QUOTAS = "CANNOT KEEP THE QUOTAS, because a step has too few parts. So a machine gets no work"
 UNSTABLE = "finds that step_ahead is UNSTABLE at this learning rate: the provisional steps overshoot"
 NAME_ANOTHER = ". Lower the rate, or leave out --method"
+RESTS = (
+    "gets no work for now, because the first machine has lost more time by waiting than it has gained by help. "
+    "It stays up to date, and gets another chance later"
+)
 CANNOT_FOLLOW = f"its link cannot carry one gradient in each step. {SENDS_LESS}"
 LOSSES = {Loss.MEAN: "a mean over samples", Loss.TOKEN_MEAN: "a mean over tokens", Loss.SUM: "a sum"}
 

@@ -14,6 +14,7 @@ from distsgd.split_batch.dealer import Dealer
 from distsgd.split_batch.led.messages import Dismissal, Order, OrderKind
 from distsgd.split_batch.led.orders import Orders
 from distsgd.split_batch.lockstep.agreement import Lockstep
+from distsgd.split_batch.messages import RESTS
 from distsgd.split_batch.standby import Standby
 
 PROVEN_STEPS = 8  # a machine that has worked for so long has probably slowed down only for a while
@@ -108,6 +109,8 @@ class Opening:
             self.prepare_sums()
             if order.details["is_usual"]:
                 self.dealer.announce()
+            if self.loop.worker.rank in order.details["resting"]:
+                self.dealer.announcer.say_once(RESTS)
         return order
 
     def prepare_sums(self) -> None:

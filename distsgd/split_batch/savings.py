@@ -29,7 +29,7 @@ class Savings:
 
     def __init__(self, dealer: Dealer) -> None:
         self.dealer = dealer
-        self.samples = 0
+        self.samples = 0  # that the model has been trained on
         self.saved_s = 0.0
         self.partial: list[str] = []  # the script's values that have lacked the other machines' samples
         self._waited_s: tuple[float, float] | None = None  # for messages and for handovers, until the last step
@@ -59,7 +59,6 @@ class Savings:
         self._was_disturbed = False
         dealer.batch_norms.note_pass()
         dealer.agreed.inexact |= int(dealer.inexact)
-        self.samples += attempt.own_samples
         self.saved_s -= max(messages_s, handovers_s)
         new_part = attempt.new_samples / attempt.samples
         is_shared = len(dealer.machines) > 1 and not dealer.agreed.is_guess

@@ -456,6 +456,7 @@ class Split:
     def _ends_without_others(self, attempt: Attempt, present: list[int]) -> bool:
         """Return whether the step is complete, although only the samples of the `present` machines have arrived."""
         leads = self.leads
+        attempt.absent = {*attempt.parts} - {*present}
         if self._takes_orders and self._closer.hears_first():
             if attempt.own_samples:  # it may have become slower
                 self.dealer.speed.forget()
@@ -519,6 +520,8 @@ class Split:
         if (self.is_alone or self.only_follows) and self._shares_gradients and self._loop.transport:
             self._loop.transport.has_synchronized = True
         self._savings.count(attempt, self.deal)
+        if self._worker.rank in closing.ranks if closing else self._loop.lifecycle.membership.is_member:
+            self._savings.samples += attempt.own_samples  # otherwise another machine has computed them too
         self._savings.saved_s = closing.saved_s if closing else self._savings.saved_s
         self._note_step(attempt)
         self._report(split=self._savings.figures(self.deal))

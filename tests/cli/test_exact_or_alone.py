@@ -1,15 +1,20 @@
 """Without any flag, the first machine ends with the result of the script alone, whether or not another can help."""
 
+import re
+import shutil
 import signal
 import sqlite3
 import textwrap
+import uuid
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 import torch
 from environments import python_with
 from joined_machines import DISTSGD
 from test_split_adapters import alone, command
+from test_start import start as start_on_loopback
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 SCRIPT = """
@@ -238,3 +243,94 @@ def test_a_framework_that_unfreezes_weights_trains_alone(machines):
     expected = alone(machines, words)
     assert_result(machines, first := start(machines, words), expected)
     assert "TRAINS ALONE from its beginning" in first.output
+
+
+SETTINGS = "import json, pathlib, sys; objective.FACTOR = json.loads(pathlib.Path(sys.argv[1]).read_text())['factor']"
+
+
+def bare_start(machines, words, on, stops=False):
+    """Return the output of `distsgd start` without a place."""
+    before = len(on.output)
+    start_on_loopback(machines, on=on, command=words, said="this is machine")
+    if stops:
+        machines.until_batches(on, 12)
+        on.process.send_signal(signal.SIGTERM)
+    machines.ends(on)
+    return on.output[before:]
+
+
+@pytest.mark.parametrize("then", ["", "json.dump({'factor': objective.FACTOR}, open(sys.argv[1], 'w'))"])
+def test_an_edited_json_argument_begins_a_new_run(machines, then):
+    (settings := machines.folder / "config.json").write_text('{"factor": 2}')
+    words = [*written(machines, before=f"{SETTINGS}; {then}"), str(settings)]
+    expected = alone(machines, words)
+    settings.write_text('{"factor": 1}')
+    bare_start(machines, words, first := machines.add(), stops=True)
+    settings.write_text('{"factor": 2}')
+    output = bare_start(machines, words, first)
+    assert_result(machines, first, expected)
+    assert "config.json has changed, so this begins A NEW RUN" in output
+
+
+CONTINUED = {
+    "reads it": SETTINGS,
+    "changes its folder": f"{SETTINGS}; os.mkdir(new := f'run-{{time.time_ns()}}'); os.chdir(new)"
+    "; os.symlink('../batches', 'batches'); os.symlink('../result.pt', 'result.pt')",
+    "only writes it": "import sys; print(time.time(), file=open(sys.argv[1], 'w'))",
+    "replaces it at its exit": f"{SETTINGS}; import atexit; atexit.register(os.replace, 'draft', sys.argv[1])"
+    "; json.dump({'factor': 1, 'at': time.time()}, open('draft', 'w'))",
+}
+
+
+@pytest.mark.parametrize("before", CONTINUED.values(), ids=CONTINUED)
+def test_a_json_argument_that_the_user_has_not_edited_continues_the_run(machines, before):
+    first = machines.add()
+    (first.folder / "config.json").write_text('{"factor": 1}')
+    words = [*written(machines, before=before), "config.json"]
+    bare_start(machines, words, first, stops=True)
+    output = bare_start(machines, words, first)
+    assert first.process.returncode == 0, output
+    assert "has its checkpoint of step" in output
+    assert "has changed" not in output
+
+
+@pytest.fixture
+def output_in_tmp():
+    yield (folder := Path(f"/tmp/out-{uuid.uuid4()}"))
+    shutil.rmtree(folder, ignore_errors=True)
+
+
+@pytest.mark.parametrize("is_argument", [False, True])
+def test_neither_an_added_machine_nor_a_replay_writes_results_into_tmp(machines, output_in_tmp, is_argument):
+    before = f"import sys; os.makedirs(out := (sys.argv[1:] or ['{output_in_tmp}'])[0], exist_ok=True)"
+    words = written(machines, before=before, after_epoch="print(epoch, file=open(f'{out}/epochs', 'a'))")
+    words += [str(output_in_tmp)] * is_argument
+    first = start(machines, words, on=stopped(machines, words))
+    second = machines.join(words)
+    assert machines.ends(first, second) == [0, 0], machines.outputs
+    assert (output_in_tmp / "epochs").read_text().split() == [*"01234"]
+
+
+HANGS = """
+now, has_hung = 0, os.getcwd().endswith("0")
+def hang(samples):
+    global has_hung
+    if now >= 15 and samples > 2 and not has_hung:
+        has_hung, before = True, os.path.getsize("../machine-0/batches")
+        while not ({until} or "has finished" in open("../machine-0/output").read()):
+            time.sleep(0.05)
+"""
+UNTIL = {
+    "the first goes on": "os.path.getsize('../machine-0/batches') > before + 100",
+    "the first has ended": "False",
+}
+
+
+@pytest.mark.parametrize("until", UNTIL.values(), ids=UNTIL)
+def test_the_summary_counts_the_samples_of_a_late_machine_once(machines, until):
+    parts = {"before": HANGS.format(until=until), "in_model": "hang(len(x))", "step": "optimizer.step(); now += 1"}
+    words = written(machines, **parts)
+    first = start(machines, words, "--machines", "2")
+    second = machines.join(words)
+    assert machines.ends(first, second) == [0, 0], machines.outputs
+    assert sum(map(int, re.findall(r" (\d+) +\d+% +\d+% +\d+%", second.output))) == 5 * 96, machines.outputs

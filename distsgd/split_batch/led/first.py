@@ -155,7 +155,9 @@ class FirstMachine:
         names = [self._membership.name, *(each.peer.name for each in team)]
         self._membership.use_team(names, self._patience_for(agreed.deal, team))
         is_usual = len(ready) == len(self.crew.members) and not checked
-        return self._send(OrderKind.WORK, details | {"team": names, "checked": checked, "is_usual": is_usual})
+        resting = [rank for rank, each in self.crew.members.items() if not self.crew.may_work(each)]
+        details = details | {"team": names, "checked": checked, "resting": resting, "is_usual": is_usual}
+        return self._send(OrderKind.WORK, details)
 
     def _send(self, kind: OrderKind, details: dict[str, Any]) -> Order:
         order = Order(kind, self._worker.step, details | {"agreed": self.dealer.agreed.state_dict()})

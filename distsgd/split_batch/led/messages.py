@@ -61,4 +61,5 @@ class Closing(NamedTuple):
     samples: int  # a checksum of the step's
     is_empty: bool  # the gradient has overflowed
     logs: list[Any]  # of the step's whole batches
+    ranks: list[int]  # whose samples are in the gradient
     pieces: list[int]  # of the gradient in the backlog, unless the receiver has it already
