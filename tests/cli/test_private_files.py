@@ -185,3 +185,10 @@ def test_other_programs_find_the_temporary_files_of_a_muted_script():
         for path in (Path(earlier, "x"), Path(folder, "x"), Path(file.name)):
             path.write_text("written")
             assert subprocess.check_output(["cat", path]) == b"written"
+
+
+def test_a_temporary_folder_of_the_job_holds_no_results(monkeypatch):
+    with in_folder():
+        monkeypatch.setattr(tempfile, "tempdir", "/scratch/job-1")
+        assert Path("/scratch/job-1/ready") not in Scope([])
+        assert Path("/scratch/job-2/ready") in Scope([])

@@ -12,7 +12,7 @@ from pathlib import Path
 from distsgd.core.script_process import paths_outside
 
 SYSTEM = "/dev", "/proc", "/sys", "/run"
-TEMPORARY = "/tmp", "/var/tmp"  # scripts also put their results there
+TEMPORARY = "/tmp", "/var/tmp"  # scripts also put their results there, unlike in another $TMPDIR
 OF_LIBRARIES = re.compile(r"(?!tmp_trainer)tmp[a-z0-9_]{8}(\..*)?|torchinductor_.*|ray")  # directly in those
 OWNER_ONLY = 0o700  # the mode of `tempfile.mkdtemp` and of `mktemp -d`
 CACHES = "HF_HOME", "TORCH_HOME", "XDG_CACHE_HOME"
@@ -24,8 +24,9 @@ class Scope:
 
     def __init__(self, ours: Iterable[Path]) -> None:
         self.working_folder = Path.cwd()
-        self._temporary = {Path(each).resolve() for each in (*TEMPORARY, tempfile.gettempdir())}
-        free = [*SYSTEM, *map(str, self._temporary), sys.prefix, *filter(None, map(os.environ.get, CACHES + COMPILED))]
+        self._temporary = {Path(each).resolve() for each in TEMPORARY}
+        caches = filter(None, map(os.environ.get, CACHES + COMPILED))
+        free = [*SYSTEM, *TEMPORARY, tempfile.gettempdir(), sys.prefix, *caches]
         self._rules = {Path("/"): True} | {Path(each).resolve(): False for each in free}
         self._rules |= {Path(each): True for each in paths_outside(sys.argv[1:]) if Path(each) not in self._rules}
         self._ours = {each.resolve() for each in ours}
