@@ -18,6 +18,7 @@ lazy from distsgd.runner.planning.methods import on_cluster
 SMALL = ("nodes=2", "steps=12", "model.hidden=[16]", "evaluation.own=end", "launcher=local")
 EXACT = "problem.dtype=float64"
 TOLERANCE = 1e-6  # relative
+LOOSER = {"muloco": 1e-3}  # torch's Muon orthogonalizes in bfloat16, whatever the model's type
 TIMEOUT_S = 300
 
 
@@ -74,6 +75,6 @@ def _compared(method: str, on_gpu: float | str, on_cpu: float | str, backend: st
     for where, loss in {"a GPU": on_gpu, "a CPU": on_cpu}.items():
         if isinstance(loss, str):
             return Finding("failed", f"{method} on {where}, {backend}: has not finished: {loss}", report)
-    if abs(float(on_gpu) - float(on_cpu)) > TOLERANCE * abs(float(on_cpu)):
+    if abs(float(on_gpu) - float(on_cpu)) > LOOSER.get(method, TOLERANCE) * abs(float(on_cpu)):
         return Finding("failed", f"{method}, {backend}: its loss is {on_gpu} on a GPU, and {on_cpu} on a CPU", report)
     return Finding("ok", f"{method} computes the same on a GPU, {backend}")

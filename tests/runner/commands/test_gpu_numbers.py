@@ -36,6 +36,13 @@ def test_methods_that_agree(monkeypatch, tmp_path):
     ]
 
 
+def test_only_muon_may_differ_by_the_rounding_of_bfloat16(monkeypatch):
+    ways = iter([{"muloco": 2.158732, "diloco": 2.158732}, {"muloco": 2.158998, "diloco": 2.158998}])  # from an H200
+    monkeypatch.setattr(gpu_numbers, "methods", lambda: ["muloco", "diloco"])
+    monkeypatch.setattr(gpu_numbers, "final_losses", lambda *_: next(ways))
+    assert [finding.level for finding in numbers("cpu")] == ["ok", "failed"]
+
+
 def test_what_differs_or_fails_is_told_with_its_numbers(monkeypatch):
     ways = iter(
         [{"sgp": 1.0, "diloco": "out of memory", "dpsgd": 0.5}, {"sgp": 1.1, "diloco": 1.0, "dpsgd": 0.5 + 1e-9}]
