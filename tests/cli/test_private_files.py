@@ -165,6 +165,8 @@ def test_what_follows_the_load_of_a_false_checkpoint_is_false(is_false):
         *((name, False) for name in ("data_cache/x.npy", "wandb/x", "x.lock", "/dev/null", "~/.netrc", "/tmp")),
         *((name, True) for name in ("../other", "/tmp/out/log.csv", "/var/tmp/model.pt", "/tmp/tmp_trainer/x")),
         *((name, False) for name in ("../tmp0a1b2c3d/x", "../tmp0a1b2c3d.ptx", "/tmp/torchinductor_user/x.py")),
+        *((name, True) for name in ("runs/kv_cache_ablation/best.pt", "cache_size=64/log.csv")),
+        *((name, False) for name in ("a/__pycache__/x.pyc", ".cache/a/x.bin", "cache_dir/x", "cached_train_bert_128")),
         ("../tmp0a1b2c3d/events.out.tfevents.1", True),
     ],
 )

@@ -15,6 +15,7 @@ SYSTEM = "/dev", "/proc", "/sys", "/run"
 TEMPORARY = "/tmp", "/var/tmp"  # scripts also put their results there, unlike in another $TMPDIR
 OF_LIBRARIES = re.compile(r"(?!tmp_trainer)tmp[a-z0-9_]{8}(\..*)?|torchinductor_.*|ray")  # directly in those
 OWNER_ONLY = 0o700  # the mode of `tempfile.mkdtemp` and of `mktemp -d`
+NO_RESULTS = re.compile(r"(?i).*cache[s_]*(dir)?|cached.*|wandb")  # folders' names; kv_cache_ablation has results
 CACHES = "HF_HOME", "TORCH_HOME", "XDG_CACHE_HOME"
 COMPILED = "TRITON_CACHE_DIR", "TORCH_EXTENSIONS_DIR", "TORCHINDUCTOR_CACHE_DIR"
 
@@ -45,7 +46,7 @@ class Scope:
         names = path.relative_to(folder).parts
         is_setting = path.is_relative_to(home := Path.home()) and str(path.relative_to(home)).startswith(".")
         folders = names[:-1] if path.suffix else names
-        is_free = path.suffix == ".lock" or any("cache" in name.lower() or name == "wandb" for name in folders)
+        is_free = path.suffix == ".lock" or any(map(NO_RESULTS.fullmatch, folders))
         is_users = self._rules[folder] or (folder in self._temporary and not self._is_temporary(folder, names))
         is_result = is_users and not is_free and not (is_setting and folder == Path("/"))
         return is_result or ("tfevents" in path.name and folder not in self._ours)  # a script may upload them later
