@@ -70,9 +70,10 @@ def _to_continue(known: Sequence[StartedRun], command: str, typed_in: str, plan:
     if any(map(keep_success, folders)):
         say(f"{run.place} has finished, so this begins A NEW RUN")
         return None
+    if not plan.settings.get("check", True):
+        return run
     described = [file for folder in folders for file in folder.glob("training-*.json")]
-    edited = [name for file in described for name in edited_files(read_json(file) or {}, file.parent)]
-    if edited and plan.settings.get("check", True):
+    if edited := [name for file in described for name in edited_files(read_json(file) or {}, file.parent)]:
         remedy = f"`distsgd start {shlex.quote(run.place)} --set check=false` continues that with the new code"
         say(f"{edited[0]} has changed, so this begins A NEW RUN. The checkpoint of the last one stays; {remedy}")
         return None

@@ -78,7 +78,7 @@ def is_explained(error: BaseException) -> bool:
 def watch_files() -> None:
     with contextlib.suppress(ImportError, SyntaxError):  # this Python lacks distsgd
         importlib.import_module("distsgd.integrations.muting.stages").MUTING.start()
-        importlib.import_module("distsgd.core.own_code").JSON_ARGUMENTS.watch()
+        importlib.import_module("distsgd.core.json_arguments").JSON_ARGUMENTS.watch()
 
 
 def note_missing_module() -> None:
