@@ -42,6 +42,7 @@ def test_own_code_of_two_projects_is_resubmitted_from_a_third_folder(tmp_path: P
     done = resubmit(Path("results"), tmp_path)
     assert (done.status, done.stderr) == (0, "")
     assert len([*tmp_path.glob("results/runs/mine.Mine/*/summary.json")]) == 2
+    assert type_in("status", "mine:Mine", cwd=tmp_path, command="experiments").stdout.count("mine.Mine") == 2
 
 
 @pytest.mark.slow
