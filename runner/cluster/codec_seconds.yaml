@@ -8,5 +8,5 @@ top_k: {mean_of_2_s: 0.3177, mean_of_8_s: 0.2556, encode_s: 0.0978, decode_s: 0.
 random_k: {mean_of_2_s: 0.3828, mean_of_8_s: 0.4013, encode_s: 0.1052, decode_s: 0.1907, feedback: true}
 power_sgd: {mean_of_2_s: 0.1907, mean_of_8_s: 0.1920, encode_s: 0.0000, decode_s: 0.0000, feedback: true}
 sparse_2bit: {mean_of_2_s: 0.2396, mean_of_8_s: 0.3376, encode_s: 0.1345, decode_s: 0.0776, feedback: true}
-# From `--codec int8 rotated`, in which int8 took 0.103, 0.129, 0.088 and 0.071.
+# From a separate measurement, in which int8 took 0.103, 0.129, 0.088 and 0.071.
 rotated: {mean_of_2_s: 0.767, mean_of_8_s: 0.658, encode_s: 0.303, decode_s: 0.174, feedback: true}
