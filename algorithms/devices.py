@@ -16,6 +16,11 @@ def in_float64(x: Tensor) -> Tensor:
     return (x.cpu() if x.device.type in WITHOUT_FLOAT64 else x).to(torch.promote_types(x.dtype, torch.float64))
 
 
+def divide(x: Tensor, count: int) -> Tensor:
+    """Divide x in place, with the same bits on every device. Given a plain number, CUDA multiplies by its inverse."""
+    return x.div_(torch.full((), count, device=x.device))
+
+
 def is_accelerator(device: torch.device) -> bool:
     """Return whether this is a GPU of any make: it works behind the host, and has its own random generator."""
     if device.type == "cpu":

@@ -1,6 +1,7 @@
 """Machines with different GPUs round matrix products differently. Their workers stay together, and blame nobody."""
 
 import warnings
+from contextlib import nullcontext
 
 import pytest
 import torch
@@ -9,6 +10,7 @@ from harness import run_processes
 from hypothesis import given
 from hypothesis import strategies as st
 from torch import nn
+from torch.overrides import TorchFunctionMode
 
 from distsgd import DistributedOptimizer
 from distsgd.algorithms.compression.power_sgd import orthonormal
@@ -47,3 +49,31 @@ def test_only_a_drift_beyond_rounding_gets_a_warning_and_any_is_averaged_away(fa
     (first, said), (second, _) = run_processes(after_drifting, 2, factor)
     assert torch.equal(first, second)
     assert said == warns
+
+
+class DividingLikeCuda(TorchFunctionMode):
+    """CUDA multiplies by the inverse of a plain number."""
+
+    def __torch_function__(self, function, types, args=(), kwargs=None):
+        if function.__name__ in ("div", "div_", "__truediv__") and isinstance(args[1], int):
+            return getattr(args[0], "mul_" if function.__name__ == "div_" else "mul")(1 / args[1])
+        return function(*args, **kwargs or {})
+
+
+def final_weights(steps):
+    torch.manual_seed(0)
+    model = nn.Linear(32, 32)
+    optimizer = DistributedOptimizer(torch.optim.SGD(model.parameters(), 0.1), model, "sgp" if steps else "local_sgd")
+    for step in range(steps or 1):
+        (steps * model(random_matrix(4, 32, 3 * step + dist.get_rank())).square().mean()).backward()
+        optimizer.step()
+    with DividingLikeCuda() if dist.get_rank() else nullcontext():
+        optimizer.finish()
+    return model.weight.detach()
+
+
+@pytest.mark.multiproc
+@pytest.mark.parametrize("steps", [0, 2], ids=["equal workers", "unequal workers"])
+def test_three_workers_end_with_the_same_bits_although_their_devices_divide_differently(steps):
+    first, *others = run_processes(final_weights, 3, steps)
+    assert all(torch.equal(first, each) for each in others)

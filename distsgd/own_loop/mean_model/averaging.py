@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 import torch
 from torch import Tensor, nn
 
-from distsgd.algorithms.devices import in_float64
+from distsgd.algorithms.devices import divide, in_float64
 from distsgd.algorithms.worker import Handle, Vector
 from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.elastic.soundness import BUFFERS, COPIES, WEIGHTS
@@ -125,7 +125,7 @@ def _average(stepper: Stepper, x: Vector) -> Vector:
         share, peers = wire.share(piece), worker.peers
         if equal:  # nothing is sent, but it is rounded as in a ring
             wide = share.to(torch.promote_types(share.dtype, torch.float32))
-            return Ready(wire.gathered(sum([wide] * (equal - 1), wide) / equal, len(piece)))
+            return Ready(wire.gathered(divide(sum([wide] * (equal - 1), wide), equal), len(piece)))
         if isinstance(peers, PresentPeers):
             return then(peers.start_mean(share), lambda mean: wire.gathered(mean, len(piece)))
         return Ready(wire.gathered(peers.mean(share), len(piece)))

@@ -6,6 +6,7 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
+from distsgd.algorithms.devices import divide
 from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.elastic.soundness import Values
 from distsgd.own_loop.ranks.layout import REDUCED_IN_PLACE, Layout
@@ -28,7 +29,7 @@ class AllPeers:
         place = x.device if x.device.type in REDUCED_IN_PLACE else "cpu"
         total = x.to(place, torch.promote_types(x.dtype, torch.float32), copy=True)
         dist.all_reduce(total, group=group)
-        return total.div_(group.size()).to(x.device)
+        return divide(total, group.size()).to(x.device)
 
     def of_first(self, x: Tensor, of_processes: bool) -> Tensor:
         """Return the x of the first worker, or of the first of all processes."""
