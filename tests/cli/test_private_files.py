@@ -85,13 +85,13 @@ def outcomes(steps):
 
 @given(st.lists(STEPS, max_size=8), st.booleans(), st.booleans())
 @settings(max_examples=300, derandomize=True, deadline=None)
-def test_a_script_sees_what_it_would_alone_and_changes_no_earlier_file(steps, is_shared, may_add):
+def test_a_script_sees_what_it_would_alone_and_changes_no_earlier_file(steps, is_shared, is_preparing):
     with in_folder():
         expected = outcomes(steps)
     with in_folder():
         before = seen()
         with muted(is_shared) as files:
-            files.may_add = may_add and not is_shared
+            files.is_preparing = is_preparing
             assert outcomes(steps) == expected
         after = seen()
     assert {name: after.get(name) for name in before} == before
@@ -122,7 +122,7 @@ def test_another_program_may_fill_a_folder_anew():
 
 def test_a_file_is_only_this_machines_until_another_changes_it():
     with in_folder(), muted(is_shared=False) as files:
-        files.may_add = True
+        files.is_preparing = True
         Path("settings").write_text("ours")
         append("shared log")
         with file_calls.undiverted():
@@ -162,11 +162,11 @@ def test_what_follows_the_load_of_a_false_checkpoint_is_false(is_false):
     ("name", "is_result"),
     [
         *((name, True) for name in ("out/best.pt", "cached_model.pt", "/data/run/log.csv", "~/runs/log.csv")),
-        *((name, False) for name in ("data_cache/x.npy", "wandb/x", "x.lock", "/dev/null", "~/.netrc", "/tmp")),
+        *((name, False) for name in (".hf_cache/x.npy", "wandb/x", "x.lock", "/dev/null", "~/.netrc", "/tmp")),
         *((name, True) for name in ("../other", "/tmp/out/log.csv", "/var/tmp/model.pt", "/tmp/tmp_trainer/x")),
         *((name, False) for name in ("../tmp0a1b2c3d/x", "../tmp0a1b2c3d.ptx", "/tmp/torchinductor_user/x.py")),
-        *((name, True) for name in ("runs/kv_cache_ablation/best.pt", "cache_size=64/log.csv")),
-        *((name, False) for name in ("a/__pycache__/x.pyc", ".cache/a/x.bin", "cache_dir/x", "cached_train_bert_128")),
+        *((name, True) for name in ("runs/kv_cache/best.pt", "cache_size=64/log.csv", "WandB/x")),
+        *((name, False) for name in ("a/__pycache__/x.pyc", ".cache/a/x.bin")),
         ("../tmp0a1b2c3d/events.out.tfevents.1", True),
     ],
 )
@@ -174,6 +174,27 @@ def test_caches_and_temporary_files_are_no_results(name, is_result, monkeypatch)
     monkeypatch.setenv("HOME", "/home/user")  # the real one may be a temporary folder
     with in_folder():
         assert (Path(name).expanduser().absolute() in Scope([])) == is_result
+
+
+@pytest.mark.parametrize("folder", ["data_cache", "cache_dir", "cached_features", "runs/kv_cache"])
+def test_what_may_be_a_shared_cache_only_gets_new_files_and_only_before_the_training(folder):
+    with in_folder():
+        Path(folder).mkdir(parents=True)
+        Path(folder, "best.pt").write_text("the first machine's")
+        with muted() as files:
+            files.is_preparing = True
+            Path(folder, "part").mkdir()
+            Path(folder, "part/data.tmp").write_text("data")
+            Path(folder, "part/data.tmp").replace(Path(folder, "part/data.npy"))
+            Path(folder, "busy").touch()  # another machine may wait until it is gone
+            Path(folder, "busy").unlink()
+            Path(folder, "best.pt").write_text("ours")
+            append(f"{folder}/log.csv")
+            files.is_preparing = False
+            Path(folder, "last.pt").write_text("ours")
+            assert Path(folder, "best.pt").read_text() == Path(folder, "last.pt").read_text() == "ours"
+        with chdir(folder):
+            assert seen() == {"best.pt": "the first machine's", "part": True, "part/data.npy": "data"}
 
 
 def test_other_programs_find_the_temporary_files_of_a_muted_script():

@@ -47,7 +47,7 @@ class PrivateFiles:
         self.scope = scope
         self.is_shared = is_shared  # the first machine has the same working folder
         self.is_muted = True  # otherwise the script only reads here what it finds nowhere else
-        self.may_add = False  # real files, such as data that the script downloads
+        self.is_preparing = False  # the training has not begun
         self.is_added = False
         self.is_replay = False
         self.makes_folders = False  # that the script would have made in an evaluation which this machine has left out
@@ -123,7 +123,7 @@ class PrivateFiles:
             return folder
         if not self.to_read(folder.parent).is_dir():
             return self.to_read(folder)
-        is_own = self.may_add or (folder.is_relative_to(self.scope.working_folder) and not self.is_shared)
+        is_own = self._may_add(folder) or (folder.is_relative_to(self.scope.working_folder) and not self.is_shared)
         is_new = self.to_read(folder) == folder and folder.parent.is_dir() and not os.path.lexists(folder)
         if is_own and is_new and not self.is_replay:
             return self._made_here(folder)
@@ -137,7 +137,7 @@ class PrivateFiles:
             return
         if os.path.lexists(self.twin(path)):
             delete(self.twin(path))
-        if path in self._own and (self.may_add or path.is_dir()) and not self.is_shared:
+        if path in self._own and (self._may_add(path) or (path.is_dir() and not self.is_shared)):
             with suppress(FileNotFoundError):
                 delete(path)
             self._own.discard(path)
@@ -154,7 +154,7 @@ class PrivateFiles:
             return True
         is_false = self._is_marked(old, self.replayed.__contains__)
         target = self.to_write(new)
-        is_free = not (self.is_muted and old in self.scope) or (self.may_add and old in self._own)
+        is_free = not (self.is_muted and old in self.scope) or (self.is_preparing and old in self._own)
         if target == new and is_free and not (source == twin or (self.is_muted and twin.exists())):
             return False
         if os.path.lexists(old) and not self._is_deleted(old) and (source == old or twin.is_dir()):
@@ -204,7 +204,7 @@ class PrivateFiles:
 
     def mark_own(self) -> None:
         """Call this when the script can add no more real files."""
-        for path in self._own if self.may_add else ():
+        for path in self._own if self.is_preparing else ():
             if path.is_file():
                 self.made.set(_stamped(path))
 
@@ -223,14 +223,18 @@ class PrivateFiles:
         for path in [*self.files()]:
             if os.path.lexists(path):
                 self.twin(path).unlink(missing_ok=True)
-        self.is_muted = self.may_add = self.is_replay = False
+        self.is_muted = self.is_preparing = self.is_replay = False
         self._deleted.clear()
         self._own.clear()
+
+    def _may_add(self, path: Path) -> bool:
+        """A script may download its data before the training. In a shared folder, it may only fill a cache."""
+        return self.is_preparing and (not self.is_shared or self.scope.may_be_cache(path))
 
     def _may_be_real(self, path: Path, is_log: bool) -> bool:
         """The first machine would add to the same log."""
         is_new = path.parent.is_dir() and not (os.path.lexists(path) or is_log)
-        return self.may_add and (is_new or path in self._own)
+        return self._may_add(path) and (is_new or path in self._own)
 
     def _made_here(self, path: Path) -> Path:
         self._own.add(path)

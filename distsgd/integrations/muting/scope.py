@@ -15,7 +15,8 @@ SYSTEM = "/dev", "/proc", "/sys", "/run"
 TEMPORARY = "/tmp", "/var/tmp"  # scripts also put their results there, unlike in another $TMPDIR
 OF_LIBRARIES = re.compile(r"(?!tmp_trainer)tmp[a-z0-9_]{8}(\..*)?|torchinductor_.*|ray")  # directly in those
 OWNER_ONLY = 0o700  # the mode of `tempfile.mkdtemp` and of `mktemp -d`
-NO_RESULTS = re.compile(r"(?i).*cache[s_]*(dir)?|cached.*|wandb")  # folders' names; kv_cache_ablation has results
+NO_RESULTS = re.compile(r"\..*cache|__pycache__|wandb")  # folders' names
+LIKE_CACHES = re.compile(r"(?i).*cache[s_]*(dir)?|cached.*")  # data_cache is one, but runs/kv_cache has results
 CACHES = "HF_HOME", "TORCH_HOME", "XDG_CACHE_HOME"
 COMPILED = "TRITON_CACHE_DIR", "TORCH_EXTENSIONS_DIR", "TORCHINDUCTOR_CACHE_DIR"
 
@@ -42,14 +43,24 @@ class Scope:
 
     def __contains__(self, path: Path) -> bool:
         path = path.resolve()
-        folder = next(each for each in (path, *path.parents) if each in self._rules)
-        names = path.relative_to(folder).parts
+        folder, names = self._split(path)
         is_setting = path.is_relative_to(home := Path.home()) and str(path.relative_to(home)).startswith(".")
-        folders = names[:-1] if path.suffix else names
-        is_free = path.suffix == ".lock" or any(map(NO_RESULTS.fullmatch, folders))
+        is_free = path.suffix == ".lock" or self._has_folder(path, NO_RESULTS)
         is_users = self._rules[folder] or (folder in self._temporary and not self._is_temporary(folder, names))
         is_result = is_users and not is_free and not (is_setting and folder == Path("/"))
         return is_result or ("tfevents" in path.name and folder not in self._ours)  # a script may upload them later
+
+    def may_be_cache(self, path: Path) -> bool:
+        return self._has_folder(path.resolve(), LIKE_CACHES)
+
+    def _split(self, path: Path) -> tuple[Path, tuple[str, ...]]:
+        """Return the innermost folder with a rule, and the names below it."""
+        folder = next(each for each in (path, *path.parents) if each in self._rules)
+        return folder, path.relative_to(folder).parts
+
+    def _has_folder(self, path: Path, name: re.Pattern[str]) -> bool:
+        _, names = self._split(path)
+        return any(map(name.fullmatch, names[:-1] if path.suffix else names))
 
     def _is_temporary(self, root: Path, names: tuple[str, ...]) -> bool:
         """Another process may have made it."""

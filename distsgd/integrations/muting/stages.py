@@ -136,7 +136,7 @@ class Muting:
                     self._place(files, launcher, is_new=is_new)
                     files.unmute()
                 files.is_muted = stage is not Stage.FREE
-                files.may_add = stage is Stage.PREPARING and not files.is_shared
+                files.is_preparing = stage is Stage.PREPARING
                 files.is_added = self.is_added
                 files.is_replay = stage is Stage.REPLAYING
                 files.makes_folders = self.is_added and stage is not Stage.PREPARING
