@@ -78,13 +78,19 @@ def _texts(value: object) -> list[str]:
     return [*map(str, value)] if isinstance(value, list) else []
 
 
-def about_split(split: Row) -> Iterator[str]:
-    """Yield what a split batch has gained and cost. The values may come from another machine."""
+def about_split(split: Row, machines: Iterable[Row]) -> Iterator[str]:
+    """Yield what a split batch has gained and cost. The values may come from another machine.
+
+    Machines on one computer may slow each other down. The time alone is estimated from their speeds, so it is a bound.
+    """
+    names = [str(each["machine"]) for each in machines if each.get("machine")]
+    is_bound = len({*names}) < len(names)
     if (saved_s := number(split.get("saved_s"))) is not None:
         if round(saved_s) < 0:
-            yield f"time LOST against the fastest machine alone: about {duration(-saved_s)}"
+            amount = f"{'at least' if is_bound else 'about'} {duration(-saved_s)}"
+            yield f"time LOST against the fastest machine alone: {amount}"
         else:
-            amount = f"about {duration(saved_s)}" if round(saved_s) else "none"
+            amount = f"{'at most' if is_bound else 'about'} {duration(saved_s)}" if round(saved_s) else "none"
             yield f"time saved over the fastest machine alone: {amount}"
     if split.get("is_exact") is False:
         text = "the training is not exact: its result may differ from that of the script alone"
@@ -146,7 +152,7 @@ def summary(own: Row, records: Mapping[int, Row], batch: str = GROW) -> Iterator
     splits = [mapping(each.get("split")) for each in [own, *(records[rank] for rank in worked)]]
     if batch == SPLIT and unit == "steps" and len(worked) > 1:
         splits.append({"is_exact": False, "reasons": [HAS_GROWN]})
-    yield from about_split(splits[0] | exactness(splits) | {"saved_s": saved_s})
+    yield from about_split(splits[0] | exactness(splits) | {"saved_s": saved_s}, [records[rank] for rank in worked])
     if unit == "steps" and totals["has_lacked"]:
         yield f"A MACHINE WAS MISSING for a part of the training{_missing_data(totals['data_share'])}"
 

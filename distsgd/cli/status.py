@@ -154,7 +154,7 @@ def as_table(rows: list[Row]) -> str:
         header.insert(column := header.index("steps/s"), "quota")
         for row, line in zip(rows, cells, strict=True):
             line.insert(column, "-" if row["quota"] is None else f"{row['quota']:.0%}")
-    return "\n".join([table([header, *cells]), *reasons, *screen.about_split(_furthest(rows))])
+    return "\n".join([table([header, *cells]), *reasons, *screen.about_split(_furthest(rows), rows)])
 
 
 def _cells(row: Row) -> list[object]:

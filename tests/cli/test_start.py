@@ -181,7 +181,7 @@ def test_the_others_say_once_why_a_machine_is_idle_and_so_do_status_and_the_summ
     shown = json.loads(type_in(a, "status", "--format", "json"))
     rows = [(row["state"], row["quota"], row["idle"]) for row in shown["machines"]]
     assert (shown["saved_s"], rows) == (200, [("training", 1, None), ("waiting", 0, SLOW)])
-    saved = "time saved over the fastest machine alone: about 3 min"
+    saved = "time saved over the fastest machine alone: at most 3 min"
     assert type_in(a, "status").splitlines()[-2:] == [verdict, saved]
     (machines.folder / "finish").touch()
     assert machines.ends(a, b) == [0, 0]

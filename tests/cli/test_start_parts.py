@@ -124,7 +124,7 @@ def test_a_share_is_the_samples_of_all_starts_and_losses_are_said():
         "machine name samples percent waiting last quota",
         "0 box 30 75% 10% 60%",
         "1 box 10 25% 10% 40%",
-        "time LOST against the fastest machine alone: about 30 s",
+        "time LOST against the fastest machine alone: at least 30 s",
         "the training is not exact: its result may differ from that of the script alone",
         "SAMPLES WERE LEFT OUT of the training: 2",
     ]
@@ -141,7 +141,7 @@ def test_a_restarted_machine_and_status_count_the_wait_of_the_others(state, tmp_
         seat = Seat(Folder(tmp_path), tmp_path / "seat.json")
         seat.rank = rank
         seat.announce(records[rank])
-    lost = "time LOST against the fastest machine alone: about 9 s"
+    lost = "time LOST against the fastest machine alone: at least 9 s"
     assert status.as_table(status.machines(seat.store)).endswith(lost)
     for rank in range(3):
         lines = [*screen.summary(records[rank], records)]
@@ -149,10 +149,18 @@ def test_a_restarted_machine_and_status_count_the_wait_of_the_others(state, tmp_
         assert "machine 0 was restarted, so the count of its samples is approximate" in lines
 
 
+@pytest.mark.parametrize(("names", "words"), [("ab", "about"), ("aba", "at most")])
+def test_the_time_saved_is_only_a_bound_if_machines_share_a_computer(names, words):
+    report = report_of(samples=10, saved_s=300)
+    report["totals"] = screen.added_up({}, report)
+    records = {rank: report | {"machine": name} for rank, name in enumerate(names)}
+    assert [*screen.summary(records[0], records)][-1] == f"time saved over the fastest machine alone: {words} 5 min"
+
+
 def test_the_time_saved_ignores_an_old_record_from_before_the_place_was_lost():
     records = {}
     for rank, (state, step, saved_s) in enumerate([("finished", 1000, 3600), ("training", 80, 300)]):
-        report = report_of(samples=10, saved_s=saved_s) | {"state": state, "step": step}
+        report = report_of(samples=10, saved_s=saved_s) | {"state": state, "step": step, "machine": state}
         records[rank] = report | {"totals": screen.added_up({}, report), "members": {"0": "a", "1": "b"}}
     assert [*screen.summary(records[0], records)][-1] == "time saved over the fastest machine alone: about 60 min"
 
