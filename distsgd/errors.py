@@ -43,7 +43,7 @@ class LoopError(DistsgdError, RuntimeError):
 
 
 class ParametersChangedError(LoopError):
-    """A script has changed which parameters it trains. Under `distsgd start`, it then trains alone."""
+    """A script has changed which parameters it trains. Under `distsgd start`, it then trains alone or is refused."""
 
 
 class RunFailedError(DistsgdError):

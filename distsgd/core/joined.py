@@ -207,7 +207,7 @@ def note_refusal(error: BaseException) -> None:
     if isinstance(error, ConfigError) and (launcher := joined()):
         launcher.report(Outcome.REFUSED, is_unshareable=isinstance(error, UnshareableError), why=error.problem)
         launcher.note_error(with_machines(str(error)))
-    elif isinstance(error, ParametersChangedError) and (launcher := joined()) and launcher.wants_own_result:
+    elif isinstance(error, ParametersChangedError) and (launcher := joined()):
         launcher.report(Outcome.REFUSED, is_unshareable=True, why=str(error).partition(";")[0])
 
 

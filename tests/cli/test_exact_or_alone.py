@@ -245,6 +245,12 @@ def test_a_framework_that_unfreezes_weights_trains_alone(machines):
     assert "TRAINS ALONE from its beginning" in first.output
 
 
+def test_with_another_method_it_is_refused_and_not_started_again(machines):
+    first = start(machines, command("lightning", unfreezes=True), "--method", "split_local_sgd")
+    assert machines.ends(first) == [2], first.output
+    assert ("parameters were added or unfrozen" in first.output, "starts again" in first.output) == (True, False)
+
+
 SETTINGS = "import json, pathlib, sys; objective.FACTOR = json.loads(pathlib.Path(sys.argv[1]).read_text())['factor']"
 
 
