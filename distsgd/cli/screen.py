@@ -152,7 +152,7 @@ def summary(own: Row, records: Mapping[int, Row], batch: str = GROW) -> Iterator
     splits = [mapping(each.get("split")) for each in [own, *(records[rank] for rank in worked)]]
     if batch == SPLIT and unit == "steps" and len(worked) > 1:
         splits.append({"is_exact": False, "reasons": [HAS_GROWN]})
-    yield from about_split(splits[0] | exactness(splits) | {"saved_s": saved_s}, [records[rank] for rank in worked])
+    yield from about_split(splits[0] | exactness(splits) | {"saved_s": saved_s}, records.values())
     if unit == "steps" and totals["has_lacked"]:
         yield f"A MACHINE WAS MISSING for a part of the training{_missing_data(totals['data_share'])}"
 
