@@ -34,6 +34,8 @@ def find_runs(
     Subfolders count: `sgp` includes `sgp/table1`. `filter_runs` explains `where`.
     """
     root = Path(results_dir) / "runs"
+    if experiment and not (root / experiment).is_dir():
+        experiment = experiment.replace(":", ".")  # the runs of algorithm=mine:Mine are in mine.Mine
     start = root / (experiment or "")
     outside = experiment is not None and os.path.normpath(experiment).split("/")[0] in ("", ".", "..")
     if experiment is not None and (outside or not (start.is_dir() or _runs_below(start, root))):

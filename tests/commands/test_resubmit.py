@@ -43,6 +43,7 @@ def test_own_code_of_two_projects_is_resubmitted_from_a_third_folder(tmp_path: P
     assert (done.status, done.stderr) == (0, "")
     assert len([*tmp_path.glob("results/runs/mine.Mine/*/summary.json")]) == 2
     assert type_in("status", "mine:Mine", cwd=tmp_path, command="experiments").stdout.count("mine.Mine") == 2
+    assert "mine.Mine" in type_in("table", "mine:Mine", cwd=tmp_path, command="experiments").stdout
 
 
 @pytest.mark.slow
