@@ -15,8 +15,8 @@ STOPPING_S = 120.0  # the same if all machines stop. They may be in an evaluatio
 CANNOT_START = 2, 126, 127  # the exit codes for wrong arguments, and for a program that cannot be run or found
 CONTINUES = "The same command continues the training"
 NOT_DISTRIBUTED = (
-    "use Trainer, Accelerate, Lightning or distsgd.DistributedOptimizer, and start Python without -I, -E or -S, "
-    "and with this PYTHONPATH"
+    "use an optimizer of torch.optim, Trainer, Accelerate, Lightning or distsgd.DistributedOptimizer, "
+    "and start Python without -I, -E or -S, and with this PYTHONPATH"
 )
 
 

@@ -17,6 +17,8 @@ MEANT = {
     "algorithm=k_avg K=4": "algorithm=k_avg algorithm.period=4",
     "algorithm=post_local_sgd H=4": "algorithm=post_local_sgd algorithm.then.period=4",
     "algorithm=easgd tau=4": "algorithm=easgd algorithm.tau=4",
+    "-m algorithm=easgd,local_sgd,allreduce tau=4": "-m algorithm=easgd,local_sgd,allreduce algorithm.tau=4",
+    "-m algorithm=easgd,fedavg tau=4 period=4": "-m algorithm=easgd,fedavg algorithm.tau=4 algorithm.period=4",
 }
 UNCLEAR = {
     "overlap=1": ["algorithm.overlap", "algorithm=", "sgp"],
@@ -25,6 +27,7 @@ UNCLEAR = {
     "workers=8": ["nodes=8"],
     "momentun=0.5": ["optimizer.momentum"],
     "algorithm=post_local_sgd epoch=1": ["epochs or algorithm.epoch"],
+    "-m algorithm=easgd,fedavg tau=4": ["algorithm.tau", "algorithm.period for algorithm=fedavg"],
 }
 
 
