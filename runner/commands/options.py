@@ -185,7 +185,7 @@ def _is_run(folder: Path) -> bool:
 def _runs_named(name: str, runs: Sequence[Run]) -> list[Run]:
     """Look the name up as an experiment, an identity, the start of an identity, or a replaced algorithm."""
     group = name.strip("/").replace(":", ".")  # the runs of algorithm=mine:Mine are in mine.Mine
-    found = [run for run in runs if f"{run.group}/".startswith((f"{group}/", f"{name.strip("/")}/"))]
+    found = [run for run in runs if f"{run.group}/".startswith((f"{group}/", f"{name.strip('/')}/"))]
     if found := found or [run for run in runs if run.identity == name]:
         return found
     found = [run for run in runs if run.identity.startswith(name)]
