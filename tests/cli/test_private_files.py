@@ -197,6 +197,19 @@ def test_what_may_be_a_shared_cache_only_gets_new_files_and_only_before_the_trai
             assert seen() == {"best.pt": "the first machine's", "part": True, "part/data.npy": "data"}
 
 
+@pytest.mark.parametrize("name", ["x.lock", ".cache/x"])
+def test_a_private_folder_holds_locks_and_caches_too(name):
+    with in_folder():
+        before = seen()
+        with muted():
+            (path := Path("hf_cache", name)).parent.mkdir(parents=True)
+            path.write_text("ours")
+            assert path.read_text() == "ours"
+            path.unlink()
+            assert not path.exists()
+        assert seen() == before
+
+
 def test_other_programs_find_the_temporary_files_of_a_muted_script():
     with (
         tempfile.TemporaryDirectory(prefix="parent-") as earlier,

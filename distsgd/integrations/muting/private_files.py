@@ -82,7 +82,7 @@ class PrivateFiles:
     def to_write(self, path: Path, keeps_content: bool = False, appends: bool = False) -> Path:
         """Return where the script may write this file."""
         source = self.to_read(path)
-        if not self.is_muted or path not in self.scope:
+        if self._is_free(path):
             return path
         if not (self.makes_folders or self.to_read(path.parent).is_dir()):
             return source
@@ -119,7 +119,7 @@ class PrivateFiles:
 
     def to_make(self, folder: Path) -> Path:
         """Return where the script may make a folder. In its own working folder, native code finds it too."""
-        if not self.is_muted or folder not in self.scope:
+        if self._is_free(folder):
             return folder
         if not self.to_read(folder.parent).is_dir():
             return self.to_read(folder)
@@ -226,6 +226,11 @@ class PrivateFiles:
         self.is_muted = self.is_preparing = self.is_replay = False
         self._deleted.clear()
         self._own.clear()
+
+    def _is_free(self, path: Path) -> bool:
+        """Even a lock or a cache stays private if its folder exists only here."""
+        folder = path.parent
+        return not self.is_muted or (path not in self.scope and (folder.is_dir() or not self.twin(folder).is_dir()))
 
     def _may_add(self, path: Path) -> bool:
         """A script may download its data before the training. In a shared folder, it may only fill a cache."""
