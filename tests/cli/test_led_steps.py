@@ -30,7 +30,7 @@ def test_a_machine_comes_late_and_freezes_and_then_the_first_is_killed(machines,
     """The samples have unequal numbers of tokens, and one layer is unused."""
     words = command(adapter, epochs=14, has_unused=True, **(PLAIN if adapter == "pytorch" else {}))
     expected = alone(machines, words)
-    first = machines.join(words, *EXACT, **PACE)
+    first = machines.join(words, *EXACT, **PACE, ALLOWANCE="0.2")  # or a rest after one miss may outlast the training
     machines.until_batches(first, 6)
     (machines.folder / "pause").touch()
     second = machines.join(words, *EXACT, **PACE)

@@ -20,6 +20,10 @@ torch.manual_seed(0)
 WORDS = torch.randint(1, 16, (OPTIONS.get("samples", 77), 10))
 LABELS = WORDS.masked_fill(torch.arange(10) >= torch.randint(OPTIONS.get("shortest", 2), 11, (len(WORDS), 1)), -100)
 DATA = [{"input_ids": words, "labels": labels} for words, labels in zip(WORDS, LABELS, strict=True)]
+if "ALLOWANCE" in os.environ:  # a test may shorten the rest of a machine that has missed a step
+    from distsgd.split_batch.led import accounts
+
+    accounts.ALLOWANCE = float(os.environ["ALLOWANCE"])
 
 
 def note_batch(model, _, inputs):
