@@ -80,7 +80,7 @@ def _compose_quickly(lines: Sequence[Request], only_count: bool = False) -> list
         sweeps.check_count(count)
         for line in [] if only_count else lines:
             with naming(line, len(lines) > 1), hydra_errors.explained(_overrides(line), folders):
-                composed.append([*composer.line(_overrides(line))])
+                composed.append([*composer.line(_overrides(line), line.short_names)])
     return composed
 
 

@@ -10,13 +10,13 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from distsgd.core.conf import letters, names
-from distsgd.core.conf.build import locate, parameters_of, targets
+from distsgd.core.conf.build import dotted, locate, parameters_of, targets
 from distsgd.core.conf.options import RUNNER_KEYS
 from distsgd.runner.configuration.tuning import make_provisional
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.request.own_code import with_targets
-from distsgd.runner.request.request import Setting
+from distsgd.runner.request.request import Setting, ShortNames
 from distsgd.runner.settings.config import has, select
 from distsgd.runner.settings.identity import chosen, ledger_entry
 from distsgd.runner.settings.schema import Composed, Config, Node
@@ -54,12 +54,14 @@ def fitted(cells: Sequence[Words], misfits_of: Callable[[Words], Mapping[str, Mi
     return [*dict.fromkeys(kept)]
 
 
-def foreign_settings(words: Words, options: Node, choices: Mapping[str, str | None]) -> dict[str, Misfit]:
+def foreign_settings(
+    words: Words, options: Node, choices: Mapping[str, str | None], short_names: ShortNames
+) -> dict[str, Misfit]:
     """Return the settings that a cell's options lack. `options` are their merged files, without the typed values."""
     typed = {each.key: each.value for each in map(Setting.of, with_targets(words))}
     misfits = {}
     for word in words:
-        key = Setting.of(word).key
+        key, value, _ = Setting.of(word)
         group, _, name = key.partition(".")
         if group not in choices or not name or name.endswith("_target_"):
             continue
@@ -67,16 +69,18 @@ def foreign_settings(words: Words, options: Node, choices: Mapping[str, str | No
         if not (_takes(target, key, options) if target else has(options, key) or word.startswith("+")):
             option = target or typed.get(group) or choices[group]
             reason = f"{key}: does not apply to {group}={option}, which runs without it"
-            misfits[word] = Misfit(reason, () if target else _in_its_terms(word, options))
+            own = None if target else _in_its_terms(key, options, short_names)
+            misfits[word] = Misfit(reason, (f"{own}={value}",) if own and own not in typed else ())
     return misfits
 
 
-def _in_its_terms(word: str, options: Node) -> Words:
-    """Translate a letter of the method's paper: algorithm.H=4 is algorithm.period=4 for local_sgd."""
-    key, _, value = word.partition("=")
+def _in_its_terms(key: str, options: Node, short_names: ShortNames) -> str | None:
+    """Translate a letter: H=4 sets the method's period, wherever that is, and algorithm.H=4 what its paper calls H."""
+    for name, full in short_names:
+        if full == key and name in letters.PERIODS and (meant := letters.keys_called(name, dotted(options))):
+            return meant[0]
     path, _, letter = key.rpartition(".")
-    full = letters.key_for(letter, node, path) if isinstance(node := select(options, path), dict) else None
-    return (f"{full}={value}",) if full else ()
+    return letters.key_for(letter, node, path) if isinstance(node := select(options, path), dict) else None
 
 
 def _takes(target: str, key: str, options: Node) -> bool:

@@ -11,6 +11,7 @@ from distsgd.runner.errors import require
 from distsgd.runner.settings.schema import Composed
 from distsgd.runner.settings.setting import Setting as Setting
 
+type ShortNames = tuple[tuple[str, str], ...]  # as typed, each with its key
 SWEEP_FLAGS = ("-m", "--multirun")
 FOLDER_FLAGS = ("--config-dir", "-cd")
 FLAGS_WITH_VALUE = {
@@ -36,7 +37,7 @@ class Request:
     baseline: bool = False
     where: tuple[Setting, ...] = ()  # selects among the runs of a study
     size: tuple[float, float] | None = None  # of a study's figures
-    short_names: tuple[tuple[str, str], ...] = field(default=(), compare=False)  # as typed, each with its key
+    short_names: ShortNames = field(default=(), compare=False)
 
     @classmethod
     def of(cls, words: Iterable[str]) -> Self:

@@ -3,7 +3,7 @@
 The letters of a method's paper are short names too: H=100 and algorithm.H=100 mean algorithm.period=100.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from difflib import get_close_matches
 
@@ -17,7 +17,6 @@ from distsgd.runner.settings.config import conf_dir, has, select
 from distsgd.runner.settings.identity import VIRTUAL_GROUPS
 from distsgd.runner.settings.schema import Composed, Settings
 
-PERIODS = "K", "H", "tau"  # the usual letters for the steps between two averages
 FOREIGN_NAMES = {  # our key -> what other programs call it
     "optimizer.lr": ["learning_rate", "eta"],
     "nodes": ["workers", "num_workers", "n_workers", "world_size", "n"],
@@ -58,26 +57,7 @@ def in_full(request: Request, lines_of: Callable[[Request], list[Request]] = lam
 
     settings = tuple(map(expand, request))
     names = tuple((typed.key, full.key) for typed, full in zip(request, settings, strict=True) if typed in short)
-    expanded = replace(request, settings=settings, short_names=names)
-    _refuse_unequal_periods(expanded, configs)
-    return expanded
-
-
-def _refuse_unequal_periods(request: Request, configs: Sequence[Composed]) -> None:
-    """In a sweep, H=4 may be one method's own key. It would then miss another, whose period it sets in a single run."""
-    for name, key in request.short_names:
-        if name not in PERIODS or key != f"algorithm.{name}" or "algorithm._target_" in request.keys:
-            continue
-        for config in configs:
-            is_reached = has(config, key) or letters.key_for(name, config.algorithm, "algorithm")
-            if not is_reached and (periods := _periods(_keys(config))) and periods[0] not in request.keys:
-                problem = f"means {key}, but {periods[0]} for algorithm={config.choices['algorithm']}"
-                raise ConfigError(name, ..., problem, f"write {key}, and {periods[0]} too if both should change")
-
-
-def _periods(keys: Iterable[str]) -> list[str]:
-    """Return such keys, the outermost first."""
-    return sorted((key for key in keys if key.endswith(".period")), key=len)
+    return replace(request, settings=settings, short_names=request.short_names + names)
 
 
 def refuse_ambiguous(request: Request, config: Settings) -> None:
@@ -142,9 +122,7 @@ def _keys(config: Composed) -> set[str]:
 def _full_key(setting: Setting, configs: Sequence[Composed]) -> str | None:
     """Return the key that a short name means, or refuse it with a hint. Return None to let Hydra refuse it."""
     name, keys = setting.key, sorted({key for config in configs for key in _keys(config)})
-    meant = [key for key in keys if key.endswith(f".{name}")]
-    if not meant and name in PERIODS:
-        meant = _periods(keys)[:1]
+    meant = letters.keys_called(name, keys)
     if f"{name}s" in TOP:  # epoch is probably a typo for epochs
         if not meant:
             return None

@@ -27,7 +27,7 @@ from distsgd.runner.configuration import protection, tuning
 from distsgd.runner.errors import require
 from distsgd.runner.request import fitting, hydra_errors, own_code
 from distsgd.runner.request.option_files import OwnFolders
-from distsgd.runner.request.request import ComposedRun, Request
+from distsgd.runner.request.request import ComposedRun, Request, ShortNames
 from distsgd.runner.request.typed import refusal
 from distsgd.runner.settings import yaml_numbers
 from distsgd.runner.settings.config import MOST_RUNS, TUNE, checked, has, plain, put
@@ -95,11 +95,11 @@ class Composer:
         self._model_optimizer: str | None = None  # the default optimizer of the last template's model
         self._is_group = cache(lambda key: any(source.is_group(key) for source in loader.get_sources()))
 
-    def line(self, overrides: list[str]) -> Iterator[ComposedRun]:
+    def line(self, overrides: list[str], short_names: ShortNames) -> Iterator[ComposedRun]:
         """Yield every combination of the values. If a key is typed twice, the last one counts."""
         axes = {each.get_key_element(): self._swept(each) for each in map(_parse, overrides)}
         has_own_code = any(own_code.OWN_CODE.fullmatch(word) for words in axes.values() for word in words)
-        for words in self._combinations(axes):
+        for words in self._combinations(axes, short_names):
             yield self._cell(own_code.with_targets(words) if has_own_code else words)
 
     def count(self, overrides: list[str]) -> int:
@@ -107,14 +107,14 @@ class Composer:
         last = {each.get_key_element(): each for each in map(_parse, overrides)}
         return math.prod(_length(replace(each, config_loader=self.loader)) for each in last.values())
 
-    def _combinations(self, axes: dict[str, list[str]]) -> Iterable[fitting.Words]:
+    def _combinations(self, axes: dict[str, list[str]], short_names: ShortNames) -> Iterable[fitting.Words]:
         """Return the words of each cell. In a sweep over options, some may not apply to all."""
         cells: Iterable[fitting.Words] = itertools.product(*axes.values())
         swept = {key for key, words in axes.items() if len(words) > 1}
         if "topology.name" not in axes and (names := _of_namesakes(axes.get("topology", []))):
             cells = ((*words, *(names[word] for word in words if word in names)) for words in cells)
         if any(key.endswith("._target_") or not self._is_plain(_parse(axes[key][0])) for key in swept):
-            cells = fitting.fitted([*cells], self._foreign_settings)
+            cells = fitting.fitted([*cells], lambda words: self._foreign_settings(words, short_names))
         has_methods = any(key.lstrip("+").partition(".")[0] in ("algorithm", "experiment") for key in swept)
         if not (has_methods and any(map(fitting.is_about_graph, axes))):
             return cells
@@ -129,9 +129,9 @@ class Composer:
 
         return fitting.fitted([*cells], lambda words: fitting.needless_graph(words, method_of))
 
-    def _foreign_settings(self, words: fitting.Words) -> dict[str, fitting.Misfit]:
+    def _foreign_settings(self, words: fitting.Words, short_names: ShortNames) -> dict[str, fitting.Misfit]:
         alike, _ = self._alike_of(own_code.with_targets(words))
-        return fitting.foreign_settings(words, alike.options, alike.choices)
+        return fitting.foreign_settings(words, alike.options, alike.choices, short_names)
 
     def _swept(self, override: Override) -> list[str]:
         """Return one key=value for each value of an override."""

@@ -1,10 +1,13 @@
 """Translate the symbols of a paper into settings: DiLoCo's H is `algorithm.period`."""
 
+from collections.abc import Collection
+
 from distsgd.core.conf import names
 from distsgd.core.conf.build import Node
 from distsgd.core.conf.declarations import declared
 
 ALL = {letter for letters in declared("paper_symbols").values() for letter in letters}
+PERIODS = "K", "H", "tau"  # the usual letters for the steps between two averages
 SYNONYMS = {
     "the steps between communications": ("period", "H", "K", "T", "tau", "K1", "K2", "comm_interval", "n_push"),
     "the steps between fetches": ("n_fetch", "n_pull"),
@@ -22,6 +25,13 @@ def key_for(letter: str, method: Node, path: str) -> str | None:
         return f"{path}.{key}"
     inner = {key_for(letter, part, f"{path}.{key}") for key, part in method.items() if isinstance(part, dict)} - {None}
     return inner.pop() if len(inner) == 1 else None
+
+
+def keys_called(name: str, keys: Collection[str]) -> list[str]:
+    """Return the keys that end in a name. If there is none, a letter for the period means the outermost period."""
+    if (meant := sorted(key for key in keys if key.endswith(f".{name}"))) or name not in PERIODS:
+        return meant
+    return sorted(keys_called("period", keys), key=len)[:1]
 
 
 def advice(name: str, method: Node, path: str) -> str | None:

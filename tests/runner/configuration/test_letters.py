@@ -38,6 +38,23 @@ def test_a_letter_sets_the_key_of_its_method(method: str, letter: str, key: str)
     assert {select(each, key) for each in methods(f"-m algorithm={method} {letter}=77")} == {77}
 
 
+@pytest.mark.parametrize("letter", ["H", "K", "tau"])
+def test_a_sweep_sets_each_period_as_a_single_run_does(letter):
+    names = ["fedavg", "local_sgd", "post_local_sgd", "slowmo_sgp", "streaming_diloco", *["easgd"] * (letter == "tau")]
+    alone = [each for name in names for value in (77, 99) for each in methods(f"algorithm={name} {letter}={value}")]
+    assert methods(f"-m algorithm={','.join(names)} {letter}=77,99") == alone
+
+
+@pytest.mark.parametrize("typed", ["tau=77 period=99", "period=99 tau=77", "period=99 algorithm.tau=77"])
+def test_a_typed_key_wins_over_another_methods_letter(typed):
+    easgd, local_sgd = methods(f"-m algorithm=easgd,local_sgd {typed}")
+    assert (easgd["tau"], local_sgd["period"]) == (77, 99)
+
+
+def test_a_full_key_does_not_reach_a_method_whose_paper_lacks_its_letter():
+    assert methods("-m algorithm=easgd,fedavg algorithm.tau=77")[1:] == methods("algorithm=fedavg")
+
+
 @pytest.mark.parametrize(
     ("typed", "key"),
     [

@@ -27,7 +27,6 @@ UNCLEAR = {
     "workers=8": ["nodes=8"],
     "momentun=0.5": ["optimizer.momentum"],
     "algorithm=post_local_sgd epoch=1": ["epochs or algorithm.epoch"],
-    "-m algorithm=easgd,fedavg tau=4": ["algorithm.tau", "algorithm.period for algorithm=fedavg"],
 }
 
 
