@@ -1,4 +1,4 @@
-"""Lists the flags of `distsgd` and `experiments`, as their parsers describe them. The site appends this to a page."""
+"""Lists the flags of the three commands, as their `--help` describes them. The site appends this to a page."""
 
 import argparse
 import re
@@ -9,12 +9,14 @@ import typer
 
 from distsgd.cli.main import parser
 from distsgd.runner import experiments
+from distsgd.runner.commands.help import FLAGS, OPENING
 
 Row = tuple[str, str]  # how it is typed, and what it means
 
 
 def reference() -> str:
-    return "".join([*of_distsgd(), *of_experiments()])
+    runner = _section("run-experiment", OPENING.partition("\n")[0], FLAGS.items())
+    return "".join([runner, *of_experiments(), *of_distsgd()])
 
 
 def of_distsgd() -> Iterator[str]:

@@ -20,8 +20,10 @@ from typer.testing import CliRunner
 from distsgd.cli.main import parser
 from distsgd.participant.building import FLAGS
 from distsgd.runner import experiments
+from distsgd.runner.commands import help as helps
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.request import catalogue
+from distsgd.runner.request.parsing import parse
 from distsgd.runner.request.request import Request
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.stacks.engines import simulate
@@ -94,9 +96,18 @@ def test_distsgd_knows_every_command_and_flag(line):
 def test_the_reference_has_the_parsers_commands_and_flags():
     sections = dict(re.findall(r"### `(.*?)`\n(.*?)(?=\n### |\Z)", command_reference.reference(), re.DOTALL))
     assert "| `--method " in sections["distsgd start"]
+    shown = {word for line in typed("run-experiment") for word in shlex.split(line) if word.startswith("-")}
+    assert shown <= {*re.findall(r"-[\w-]+", sections["run-experiment"])}
     for name, command in typer.main.get_command(experiments.app).commands.items():
         flags = {flag for each in command.params if not each.hidden for flag in each.opts if flag.startswith("--")}
         assert flags <= {*re.findall(r"--[\w-]+", sections[f"experiments {name}"])}
+
+
+@pytest.mark.parametrize("usage", [usage for names in helps.FLAGS for usage in names.split(", ")])
+def test_run_experiment_takes_each_flag_of_its_help(usage):
+    request = parse(usage.replace("WIDTHxHEIGHT", "3x2").split())
+    assert request != Request()
+    assert request.keys <= {"install"}
 
 
 def test_the_reference_has_every_key_of_set_and_every_variable():

@@ -45,14 +45,18 @@ A virtual cluster (launcher=simulated): real gradients and simulated time, in on
 
 An emulated cluster (launcher=emulated): real processes on this machine over rate-limited links; takes cluster and cost
   cluster.inter.bandwidth=1.25e7    100 Mbit/s; `experiments doctor` says whether the kernel allows it
-
-See
-  run-experiment ... --cfg job                 the whole configuration with every key
-  run-experiment ... --config-dir DIR          add options of your own (DIR/algorithm/mine.yaml, ...)
-  run-experiment ... -m                        sweep over comma-separated values
-  eval "$(run-experiment -sc install=bash)"    tab completion
-  run-experiment --hydra-help                  Hydra's own flags
 """
+FLAGS = {  # the manual's site shows these too
+    "-m, --multirun": "run every combination of comma-separated values, as in seed=0,1",
+    "--baseline": "add a run on one machine, for comparison",
+    "--where KEY=VALUE": "select some of a study's runs, as in --where nodes=4,8; repeatable",
+    "--size WIDTHxHEIGHT": "the size of a study's figures in inches, such as 3.3x2.4",
+    "--config-dir DIR": "add options of your own, such as DIR/algorithm/mine.yaml",
+    "--cfg job": "print the whole configuration with every key, and run nothing",
+    "-sc install=bash": 'tab completion, after: eval "$(run-experiment -sc install=bash)"',
+    "--help": "list the methods, topologies, datasets, studies and all other options",
+    "--hydra-help": "list Hydra's own flags",
+}
 FIRST = ("algorithm", "topology", "dataset", "model", "launcher", "cluster", "cost", "failures", "experiment")
 
 
@@ -79,5 +83,5 @@ def text(arguments: list[str]) -> str:
         subsequent_indent="  ",
     )
     about = "Papers (experiment=study, with scale=virtual, laptop, timing or paper): the runs behind a table or figure"
-    flags = "  --where nodes=4,8 selects some of a study's runs; --size 3.3x2.4 gives its figures' size in inches"
-    return "\n".join([OPENING, "Choose (group=option)", *lines, "", about, *known, flags, "", CLOSING])
+    flags = (f"  {flag:<22}{meaning}" for flag, meaning in FLAGS.items())
+    return "\n".join([OPENING, "Choose (group=option)", *lines, "", about, *known, "", CLOSING, "Flags", *flags])
