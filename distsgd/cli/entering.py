@@ -14,6 +14,7 @@ from distsgd.core.elastic.seats import Seats, key_of, living
 from distsgd.core.environment import env
 from distsgd.core.files import Row, read_json, write_json
 from distsgd.core.joined import CHECKPOINT, FINAL_MODELS, GROW
+from distsgd.core.meeting.client import Client
 from distsgd.core.meeting.store import Store, as_json, get_json
 from distsgd.errors import DistsgdError, require
 
@@ -33,6 +34,8 @@ def agree_on_run(store: Store, folder: Path, machines: int | None, batch: str | 
     are_others_there = is_open and bool(living(store))
     run = run_to_join(stored, own, machines, are_others_there, batch)
     remedy = "to join a run that has begun, check its address and name. To begin a run, give the number of machines"
+    if isinstance(store, Client) and store.is_here and store.address.is_loopback:
+        remedy += f". If port {store.address.port} should be a tunnel to another machine, open the tunnel first"
     require(run["machines"], "--machines", ..., f"is needed, because nobody has begun {store} yet", remedy)
     if is_open and not are_others_there:
         if not run["has_stepped"]:

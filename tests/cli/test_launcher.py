@@ -13,7 +13,7 @@ from unittest import mock
 import pytest
 from joined_machines import DISTSGD, VARIABLES
 
-from distsgd.cli import status
+from distsgd.cli import launcher, status
 from distsgd.cli.child import with_port
 from distsgd.cli.hosted_folder import HostedFolder
 from distsgd.cli.main import main
@@ -120,6 +120,17 @@ def test_wrong_words_are_refused_before_anything_starts(words, text, capsys, mon
     with pytest.raises(SystemExit, match="2"):
         main(words.split())
     assert text in capsys.readouterr().err
+
+
+def test_a_join_whose_tunnel_is_down_names_the_tunnel(capsys, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("DISTSGD_SECRET", VARIABLES["DISTSGD_SECRET"])
+    monkeypatch.setattr(launcher, "GLANCE_S", 0.0)
+    with socket.create_server(("127.0.0.1", 0)) as earlier:
+        port = earlier.getsockname()[1]
+    with pytest.raises(SystemExit, match="2"):
+        main(["join", f"tcp://127.0.0.1:{port}", "--", "sh"])
+    assert f"If port {port} should be a tunnel" in capsys.readouterr().err
 
 
 def test_the_commands_load_neither_torch_nor_hydra_nor_pandas(tmp_path):
