@@ -274,8 +274,7 @@ def expand(study: Study, scale: str, request: Request) -> list[Request]:
             problem = f"{study.name} has no run of {name} at scale={scale}"
             require(name in left, "algorithm", value, problem, nearest(name, left))
         commands = [command for command in commands if command.get("algorithm") in methods]
-    shared = Request((), request.folders, request.flags)
-    return [replace(command + shared, short_names=request.short_names) for command in commands]
+    return [command + Request((), request.folders, request.flags) for command in commands]
 
 
 def _of_newcomer(study: Study, scale: str, method: str, typed: list[Setting]) -> list[Request]:

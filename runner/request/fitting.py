@@ -69,16 +69,19 @@ def foreign_settings(
         if not (_takes(target, key, options) if target else has(options, key) or word.startswith("+")):
             option = target or typed.get(group) or choices[group]
             reason = f"{key}: does not apply to {group}={option}, which runs without it"
-            own = None if target else _in_its_terms(key, options, short_names)
+            own = _in_its_terms(key, options, target, short_names)
             misfits[word] = Misfit(reason, (f"{own}={value}",) if own and own not in typed else ())
     return misfits
 
 
-def _in_its_terms(key: str, options: Node, short_names: ShortNames) -> str | None:
+def _in_its_terms(key: str, options: Node, target: str | None, short_names: ShortNames) -> str | None:
     """Translate a letter: H=4 sets the method's period, wherever that is, and algorithm.H=4 what its paper calls H."""
-    for name, full in short_names:
-        if full == key and name in letters.PERIODS and (meant := letters.keys_called(name, dotted(options))):
-            return meant[0]
+    name = next((name for name, full in short_names if full == key and name in letters.PERIODS), None)
+    if target:
+        is_period = name and key.startswith("algorithm.") and _takes(target, letters.PERIOD, options)
+        return letters.PERIOD if is_period else None
+    if name and (meant := letters.keys_called(name, dotted(options))):
+        return meant[0]
     path, _, letter = key.rpartition(".")
     return letters.key_for(letter, node, path) if isinstance(node := select(options, path), dict) else None
 

@@ -57,7 +57,7 @@ def in_full(request: Request, lines_of: Callable[[Request], list[Request]] = lam
 
     settings = tuple(map(expand, request))
     names = tuple((typed.key, full.key) for typed, full in zip(request, settings, strict=True) if typed in short)
-    return replace(request, settings=settings, short_names=request.short_names + names)
+    return replace(request, settings=settings, short_names=names)
 
 
 def refuse_ambiguous(request: Request, config: Settings) -> None:
@@ -90,7 +90,10 @@ def _of_own_code(setting: Setting, configs: Sequence[Composed], lines: Sequence[
     """
     if any(key.endswith(f".{setting.key}") for config in configs for key in _keys(config)):
         return None
-    meant = {key for each in _chosen_options(lines, with_targets=True) for key in _arguments_called(setting.key, each)}
+    own = _chosen_options(lines, with_targets=True)
+    meant = {key for each in own for key in _arguments_called(setting.key, each)}
+    if not meant and setting.key in letters.PERIODS:
+        meant = {key for each in own for key in _arguments_called("period", each)} & {letters.PERIOD}
     if len(meant) > 1:
         raise setting.refusal(f"could be {' or '.join(sorted(meant))}", "write one of them")
     return meant.pop() if meant else None

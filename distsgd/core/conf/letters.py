@@ -7,6 +7,7 @@ from distsgd.core.conf.build import Node
 from distsgd.core.conf.declarations import declared
 
 ALL = {letter for letters in declared("paper_symbols").values() for letter in letters}
+PERIOD = "algorithm.period"
 PERIODS = "K", "H", "tau"  # the usual letters for the steps between two averages
 SYNONYMS = {
     "the steps between communications": ("period", "H", "K", "T", "tau", "K1", "K2", "comm_interval", "n_push"),

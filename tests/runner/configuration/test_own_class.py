@@ -21,6 +21,11 @@ class Mine(AllReduce):
             raise ValueError(f"algorithm.H={self.H}: must be 1 or more")
 
 
+@dataclass
+class Periodic(AllReduce):
+    period: int = 8
+
+
 def cells(line):
     return composed_parts([*line.replace("MINE", __name__).split(), "dry_run=true"])[0]
 
@@ -51,6 +56,18 @@ def test_a_sweep_with_built_in_methods_has_the_runs_of_separate_commands(monkeyp
     folders = [run_folder(resolve(config)).parent.name for config, _ in swept]
     assert folders == ["allreduce", f"{__name__}.Mine", "local_sgd"]
     assert ["algorithm.H" in note and "algorithm=allreduce" in note for note in notes] == [True]
+
+
+@pytest.mark.parametrize(
+    ("other", "letter"), [("allreduce", "H"), ("post_local_sgd", "H"), ("easgd", "tau"), ("MINE:Mine", "H")]
+)
+def test_a_letter_sets_the_period_of_a_class_whatever_runs_beside_it(other, letter):
+    expected = cells("algorithm=MINE:Periodic period=4")
+    assert cells(f"algorithm=MINE:Periodic {letter}=4") == expected
+    own, beside = cells(f"-m algorithm=MINE:Periodic,{other} {letter}=4")
+    assert own.config.algorithm == expected[0].config.algorithm
+    alone = f"algorithm={other}" + f" {letter}=4" * (other != "allreduce")
+    assert beside.config.algorithm == cells(alone)[0].config.algorithm
 
 
 @pytest.mark.parametrize(
