@@ -12,7 +12,7 @@ ESTIMATED_BYTES = (
     "sends the same amount."
 )
 COST_KEYS = ("cost", "time_as_for")
-_CENTRE = "The centre is the server's model. The mean model is the average of the workers' models."
+_CENTRE = "The centre is the central model, such as a server's. The mean model is the average of the workers' models."
 
 
 def line_keys(frame: Frame) -> list[str]:
