@@ -10,6 +10,7 @@ from typing import Any
 
 import pandas as pd
 
+from distsgd.core.conf.letters import PERIODS
 from distsgd.errors import as_typed, require
 from distsgd.runner.commands.options import settled
 from distsgd.runner.report.tables import LISTED
@@ -87,6 +88,8 @@ def _find(results_dir: Path, experiment: str | None) -> list[Run]:
 
 def _in_full(name: str) -> str:
     """Expand the short name of a built-in setting: period means algorithm.period."""
+    if name in PERIODS:  # each run has its own key for these
+        return name
     keys = sorted({f"{group}.{name}" for group, _, option in built_in_options() if name in option and name not in TOP})
     require(len(keys) < 2, name, ..., f"could be {' or '.join(keys)}", "write one of them")
     return keys[0] if keys else name

@@ -96,16 +96,17 @@ def said_once(frame: Frame, keys: Iterable[str]) -> Frame:
     if keys & {"lr", *RATES}:
         keys.update(RATES)
 
-    def kept(text: str | None, prefix: str = "") -> str:
+    def kept(text: str | None, said: set[str], prefix: str = "") -> str:
         parts = (text or "").split(", ")
-        return ", ".join(part for part in parts if keys.isdisjoint(x + Setting.of(part).key for x in ("", prefix)))
+        return ", ".join(part for part in parts if said.isdisjoint(x + Setting.of(part).key for x in ("", prefix)))
 
     rows = frame_of(frame)
     for row in rows:
-        row["settings"] = kept(row.get("settings"))
-        row["variant"] = kept(row.get("variant"), "algorithm.")
+        said = {*map(row["run"].key_for, keys)} if row.get("run") else keys
+        row["settings"] = kept(row.get("settings"), said)
+        row["variant"] = kept(row.get("variant"), said, "algorithm.")
         name, _, listed = row["method"].partition(" (")
-        row["method"] = method(name, kept(listed.removesuffix(")"), "algorithm."))
+        row["method"] = method(name, kept(listed.removesuffix(")"), said, "algorithm."))
     return rows
 
 

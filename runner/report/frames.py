@@ -6,6 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+from distsgd.core.conf.letters import PERIODS
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.report import baseline, curves
 from distsgd.runner.report.derived import (
@@ -23,7 +24,7 @@ from distsgd.runner.report.over_a_run import value_of
 from distsgd.runner.report.unfinished import StandIn, completed, stand_in
 from distsgd.runner.runs import own_values
 from distsgd.runner.runs.files import Row
-from distsgd.runner.runs.finding import as_cell, configured_values, in_full
+from distsgd.runner.runs.finding import as_cell, configured_values, in_full, key_in
 from distsgd.runner.runs.metrics import (
     METRICS,
     TO_A_TARGET,
@@ -119,8 +120,7 @@ def summaries(runs: Iterable[Run], asked: Iterable[str] = (), *, unfinished: boo
 
 def _configured(key: str, finished: list[Run], lacking: Sequence[StandIn]) -> dict[int, Any]:
     """Return the values of a key of the configuration, by the id of each run that has it."""
-    dotted = f"choices.{key}" if key in GROUPS else key
-    found = {id(run): select(run.config, dotted) for run in lacking if has(run.config, dotted)}
+    found = {id(run): select(run.config, dotted) for run in lacking if has(run.config, dotted := key_in(run, key))}
     found = {run: as_cell(key, value) for run, value in found.items()}
     try:
         _, values = configured_values(finished, key, SETTINGS, "a row, a column or a line")
@@ -146,7 +146,7 @@ def has_finished(run: Row) -> bool:
 
 def is_configured(key: str) -> bool:
     """Return whether a key is a setting that only the runs' configurations have."""
-    return ("." in key or key in GROUPS or key in ledger()[""]) and key not in SHOWN
+    return ("." in key or key in (*GROUPS, *PERIODS) or key in ledger()[""]) and key not in SHOWN
 
 
 def refuse_mixtures(frame: Frame, besides: Iterable[str] = ()) -> None:

@@ -3,10 +3,11 @@
 import contextlib
 import textwrap
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
+from distsgd.core.conf.build import dotted
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.finding import is_trial
@@ -48,6 +49,10 @@ class StandIn(Run):
         stored = {} if self.status == _NOT_TUNED else Run(self.folder, self.group, self.status).settings
         known = {key: value for key, value in self.known.items() if key in stored or key == "lr"}
         return {key: value for key, value in (stored | known).items() if known.get(key, ...) is not None}
+
+    @property
+    def _keys(self) -> Collection[str]:
+        return dotted(self.config)
 
 
 def stand_in(run: Run, config: Config | None = None) -> Run:

@@ -10,6 +10,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
+from distsgd.core.conf.letters import PERIODS
 from distsgd.errors import as_typed, require
 from distsgd.runner.runs import archives, configured
 from distsgd.runner.runs.folder import RunFolder
@@ -146,10 +147,16 @@ def is_equal(value: Any, typed: str) -> bool:
 
 
 def in_full(name: str, runs: Iterable[Run]) -> str:
-    """Expand a short name: period means algorithm.period, if no other group of these runs has such a key."""
+    """Expand a short name: period means algorithm.period, if no other group of these runs has such a key.
+
+    A letter such as H stays if it means different keys in these runs, as after a sweep over methods.
+    """
     runs = [run for run in runs if run.readable]
     if "." in name or name in GROUPS or name in ledger()[""] or any(name in run.values for run in runs):
         return name
+    if name in PERIODS:
+        meant = {run.key_for(name) for run in runs} - {name}
+        return meant.pop() if len(meant) == 1 else name
     keys = set()
     for run, key in itertools.product(runs, (f"{group}.{name}" for group in GROUPS)):
         with contextlib.suppress(ValueError):  # `configured_values` reports that
@@ -163,10 +170,10 @@ def configured_values(
 ) -> tuple[list[Run], dict[Path, Any]]:
     """Look up a key in each config.yaml. Return the runs, marked corrupt if that fails, and the values by folder."""
     runs, suggestions, values = list(runs), set(known), dict[Path, Any]()
-    dotted = f"choices.{key}" if key in GROUPS else key
     for index, run in enumerate(runs):
         if not run.readable:
             continue
+        dotted = key_in(run, key)
         path = RunFolder(run.folder).config_file
         try:
             config = configured.part(path, dotted)
@@ -185,6 +192,11 @@ def configured_values(
     if not values:
         raise unknown_name(option, key, suggestions)
     return runs, {path: as_cell(key, value) for path, value in values.items()}
+
+
+def key_in(run: Run, name: str) -> str:
+    """Return the key of a run's configuration that holds a setting."""
+    return f"choices.{name}" if name in GROUPS else run.key_for(name)
 
 
 def as_cell(key: str, value: Any) -> Any:

@@ -4,14 +4,16 @@ import contextlib
 import json
 import math
 import re
-from collections.abc import Callable, Container
+from collections.abc import Callable, Collection, Container
 from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import Any
 
+from distsgd.core.conf import letters
 from distsgd.core.conf.secrets import is_exposed
 from distsgd.core.text import read_text
+from distsgd.errors import require
 from distsgd.runner.machine.locks import deserted, lock_file
 from distsgd.runner.runs import configured, own_values
 from distsgd.runner.runs.differences import settings_in_file
@@ -90,6 +92,16 @@ class Run:
         if "optimizer.reference_lr=" not in (self.values.get("settings") or ""):  # `lr` may have replaced it
             found.pop("optimizer.reference_lr", None)
         return found | {key: self.values[key] for key in _SUMMARISED if self.values.get(key) is not None}
+
+    def key_for(self, name: str) -> str:
+        """Return the key that H, K or tau would set in this run, such as algorithm.period. Other names stay."""
+        keys = letters.keys_called(name, self._keys) if name in letters.PERIODS else []
+        require(len(keys) < 2, name, ..., f"could be {' or '.join(keys)}", "write one of them")
+        return keys[0] if keys else name
+
+    @property
+    def _keys(self) -> Collection[str]:
+        return self.settings
 
     @cached_property
     def values(self) -> Row:

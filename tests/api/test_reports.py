@@ -84,6 +84,18 @@ def test_short_names_work_in_tables_and_figures(tmp_path):
     assert [*distsgd.plot(x="period", y="loss", results_dir=results).axes[0].lines[0].get_xdata()] == [2, 4]
 
 
+def test_the_letter_of_a_sweep_finds_each_methods_period(tmp_path):
+    methods, results = ["easgd_sync", "local_sgd", "post_local_sgd"], tmp_path / "letter"
+    settings = {"launcher": "simulated", "nodes": 2, "gpus_per_node": 1, "steps": 8, "results_dir": results}
+    distsgd.sweep(methods, tau=[2, 4], **settings)
+    table = distsgd.table(by=["method", "tau"], results_dir=results)
+    assert [*zip(table.method, table.tau, strict=True)] == [(name, tau) for name in methods for tau in (2, 4)]
+    assert [*distsgd.runs(where={"tau": 4}, results_dir=results).algorithm] == methods
+    assert len(distsgd.table(where={"tau": 4}, results_dir=results)) == 3
+    assert len(distsgd.table(where={"algorithm.tau": 4}, results_dir=results)) == 1
+    assert len(distsgd.table(where={"algorithm": "local_sgd", "H": 4}, results_dir=results)) == 1
+
+
 def test_a_class_selects_its_runs(tmp_path, monkeypatch):
     (tmp_path / "own_method.py").write_text("from distsgd.algorithms.sgp import SGP\nclass Mine(SGP): ...\n")
     monkeypatch.syspath_prepend(tmp_path)
