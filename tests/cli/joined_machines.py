@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -18,6 +19,7 @@ SCRIPTS = Path(__file__).parent / "unchanged"
 DISTSGD = sys.executable, "-m", "distsgd.cli"
 TORCHRUN = "-m", "torch.distributed.run", "--nproc-per-node=2"
 PATIENCE_S = 240
+ENTERED = re.compile("--batch split: the script keeps|--batch grow: each machine adds")
 NOTES = "batches", "noise.log", "groups"
 VARIABLES = {"DISTSGD_SECRET": "0123456789abcdef" * 2, "OMP_NUM_THREADS": "1", "HF_HUB_OFFLINE": "1"}
 VARIABLES |= {"CUDA_VISIBLE_DEVICES": "", "PYTHONUNBUFFERED": "1"}
@@ -123,10 +125,14 @@ class Machines(contextlib.ExitStack):
         """
         if "--batch" not in flags and not any("--batch split:" in each.output for each in self.all):
             flags = *flags, "--batch", "grow"
+        return self.enter("join", self.place, "--restarts", "1", *flags, "--", *command, on=on, **variables)
+
+    def enter(self, *words, on=None, **variables):
+        """Return once the machine has named its batch, which follows its rank, and which `join` looks for."""
         machine = on or self.add()
-        before = machine.output.count("this is machine")
-        machine.start(*DISTSGD, "join", self.place, "--restarts", "1", *flags, "--", *command, **variables)
-        self.until(lambda: machine.output.count("this is machine") > before or machine.process.poll() is not None)
+        before = len(ENTERED.findall(machine.output))
+        machine.start(*DISTSGD, *words, **variables)
+        self.until(lambda: len(ENTERED.findall(machine.output)) > before or machine.process.poll() is not None)
         return machine
 
     def pair(self, command, *flags, **variables):
@@ -135,6 +141,16 @@ class Machines(contextlib.ExitStack):
     def type_in(self, name, *words, **variables):
         options = {"env": os.environ | VARIABLES | variables, "cwd": self.folder, "timeout": PATIENCE_S}
         return subprocess.run([*DISTSGD, name, self.place, *words], capture_output=True, text=True, **options)
+
+    def stop_at_once(self, machine):
+        """Freeze its script until `distsgd stop` has asked, because that command may start slowly."""
+        machine.signal_command(signal.SIGSTOP)
+        options = {"env": os.environ | VARIABLES, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+        with subprocess.Popen([*DISTSGD, "stop", self.place], cwd=self.folder, **options) as stop:
+            said = stop.stdout.readline()
+            machine.signal_command(signal.SIGCONT)
+            said += stop.stdout.read()
+        assert stop.returncode == 0, said
 
     def status(self):
         return json.loads(self.type_in("status", "--format", "json").stdout)["machines"]

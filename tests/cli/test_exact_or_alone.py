@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 import torch
 from environments import python_with
-from joined_machines import DISTSGD
 from test_split_adapters import alone, command
 from test_start import start as start_on_loopback
 
@@ -121,11 +120,7 @@ def written(machines, **parts):
 
 
 def start(machines, words, *flags, on=None):
-    machine = on or machines.add()
-    before = machine.output.count("this is machine")
-    machine.start(*DISTSGD, "start", machines.place, *flags, "--", *words)
-    machines.until(lambda: machine.output.count("this is machine") > before or machine.process.poll() is not None)
-    return machine
+    return machines.enter("start", machines.place, *flags, "--", *words, on=on)
 
 
 def assert_result(machines, machine, expected):

@@ -291,7 +291,7 @@ def stopped_and_continued(machines, code, at_batch):
     with machines.slowly():
         first = machines.join(words, *FLAGS, "--machines", "1")
         machines.until_batches(first, at_batch)
-        assert machines.type_in("stop").returncode == 0
+        machines.stop_at_once(first)
     machines.ends(first)
     (alone := machines.add()).start(*words)
     assert machines.ends(alone, machines.join(words, *FLAGS, on=first)) == [0, 0], machines.outputs
