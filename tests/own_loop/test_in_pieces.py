@@ -299,6 +299,7 @@ def test_or_it_leaves_the_start_of_the_block():
 @on_ranks(2)
 def test_unpadded_shards_live_in_the_flat_vector_unless_a_state_dict_refers_to_them():
     for holds_state in (False, True):
+        torch.manual_seed(0)
         model = fully_shard(nn.Sequential(nn.Linear(6, 8), nn.Tanh(), nn.Linear(8, 1)))
         earlier = model.state_dict() if holds_state else None
         model, optimizer = wrapped("diloco", model, period=2, worker=dist.group.WORLD)
