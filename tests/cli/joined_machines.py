@@ -145,12 +145,10 @@ class Machines(contextlib.ExitStack):
     def stop_at_once(self, machine):
         """Freeze its script until `distsgd stop` has asked, because that command may start slowly."""
         machine.signal_command(signal.SIGSTOP)
-        options = {"env": os.environ | VARIABLES, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
-        with subprocess.Popen([*DISTSGD, "stop", self.place], cwd=self.folder, **options) as stop:
-            said = stop.stdout.readline()
-            machine.signal_command(signal.SIGCONT)
-            said += stop.stdout.read()
-        assert stop.returncode == 0, said
+        (stop := self.add()).start(*DISTSGD, "stop", self.place)
+        self.until(lambda: stop.output)
+        machine.signal_command(signal.SIGCONT)
+        assert self.ends(stop) == [0], self.outputs
 
     def status(self):
         return json.loads(self.type_in("status", "--format", "json").stdout)["machines"]
