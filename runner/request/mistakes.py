@@ -29,7 +29,8 @@ def with_others(error: ConfigError, request: Request, check: Callable[[Request],
         except ConfigError as raised:
             another = as_config_error(raised)
             is_caused = _culprits(another, request) and not _culprits(another, rest)  # by the removal
-            if not is_caused and not (parts[-1].key.startswith("dataset") and "dataset=" in another.problem):
+            has_other_data = any(part.key.startswith("dataset") for part in parts)  # the default's, not the user's
+            if not is_caused and not (has_other_data and "dataset" in f"{another.problem} {another.remedy}"):
                 parts.append(another)
     combined = CommandLineError(first.key, first.value, first.problem, first.remedy)
     combined.parts, combined.args = parts, ("\n".join(_with_comma_advice(part, request) for part in parts),)

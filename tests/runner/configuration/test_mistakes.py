@@ -1,6 +1,9 @@
 """All mistakes of a line are reported at once, except those that only follow from another."""
 
+import pytest
+
 from distsgd.runner.errors import ConfigError
+from distsgd.runner.plan.plan import make_plan
 from distsgd.runner.request.mistakes import with_others
 from distsgd.runner.request.request import Request
 
@@ -34,3 +37,10 @@ def test_a_model_is_not_judged_by_the_default_data() -> None:
 
     error = ConfigError("dataset._target_", "mine.data", "has no channels")
     assert with_others(error, Request.of(["dataset._target_=mine.data"]), with_digits).parts == [error]
+
+
+@pytest.mark.parametrize("model", ["gpt", "lenet", "cifar_cnn"])
+def test_a_built_in_model_is_not_blamed_for_data_that_cannot_be_imported(model: str) -> None:
+    with pytest.raises(ConfigError) as raised:
+        make_plan(Request.of(["dataset=json:missing", f"model={model}"]))
+    assert [part.key for part in raised.value.parts] == ["dataset._target_"]
