@@ -25,8 +25,8 @@ from simulator_peers import PERIOD, RATE
 
 from distsgd.runner.machine.memory import keep_freed_memory
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.stacks.engines import simulate_together
-from distsgd.runner.training.task import Task
+from distsgd.runner.simulator.run import simulate_together
+from distsgd.runner.simulator.task import Task
 
 CPU = torch.device("cpu")
 COMMON = "launcher=simulated launcher.threads=1 gpus_per_node=1 device=cpu evaluation.every_steps=1M"

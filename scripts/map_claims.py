@@ -33,7 +33,7 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.run import Run
 from distsgd.runner.settings.identity import VIRTUAL_GROUPS, ledger, ledger_entry
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.stacks.engines import simulate
+from distsgd.runner.simulator.run import simulate
 
 SHOWCASE = Path(__file__).parents[1] / "results/showcase"
 GBIT = 1.25e8  # bytes per second

@@ -34,11 +34,11 @@ from distsgd.errors import as_typed
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.request import Request
-from distsgd.runner.runtimes.gradients import NoGradients
-from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
 from distsgd.runner.settings.config import conf_dir
 from distsgd.runner.settings.schema import Composed, Config
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events.simulation import Simulation
+from distsgd.runner.simulator.events.worker import VirtualWorker
+from distsgd.runner.simulator.gradients.sources import NoGradients
 
 ROOT = Path(__file__).resolve().parent.parent
 ALGORITHMS = str(Path(algorithms.__file__).parent), gossip.__file__  # `mix` and `push` are part of a method

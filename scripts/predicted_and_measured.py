@@ -26,7 +26,7 @@ from distsgd.errors import ConfigError
 from distsgd.runner.cluster.caveats import FASTEST_TCP
 from distsgd.runner.report.formats import csv_cell, markdown_text
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events.simulation import Simulation
 
 ROOT = Path(__file__).resolve().parents[1]
 DATA, PAGE = ROOT / "results/published/cluster_times.csv", ROOT / "results/simulator/predicted_and_measured.md"

@@ -17,8 +17,8 @@ from distsgd.runner.request.compose import compose
 from distsgd.runner.request.parsing import parse, studies_of
 from distsgd.runner.request.request import ComposedRun, Request
 from distsgd.runner.settings.schema import Config
+from distsgd.runner.simulator.events.simulation import Simulation
 from distsgd.runner.training.components import Parts, assemble
-from distsgd.runner.training.simulation import Simulation
 
 SMALL = ("dataset=digits", "model=mlp", "model.hidden=[16]", "batch_size=8", "device=cpu", "evaluation.every=1000")
 ONE_BY_ONE = ("launcher=simulated", "problem.batched=false")  # the simulator then has the bits of real processes

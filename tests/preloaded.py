@@ -19,7 +19,7 @@ MODULES = (
         "matplotlib.figure",
     ),
     *("distsgd.runner.report.tables", "distsgd.runner.configuration.resolve"),
-    *("matplotlib.backends.backend_agg", "distsgd.runner.training.simulation", "distsgd.participant.optimizer"),
+    *("matplotlib.backends.backend_agg", "distsgd.runner.simulator.events.simulation", "distsgd.participant.optimizer"),
     *("pytest", "hypothesis.strategies", "harness"),
 )
 

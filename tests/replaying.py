@@ -12,8 +12,8 @@ from configuring import configure
 from distsgd.algorithms.worker import Group
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runtimes.attendance import Attendance
-from distsgd.runner.stacks.engines import simulate
-from distsgd.runner.training import simulation
+from distsgd.runner.simulator.events import simulation
+from distsgd.runner.simulator.run import simulate
 
 
 def replay(typed: Sequence[str], absences: Sequence[Sequence[int]]) -> dict[str, Any]:

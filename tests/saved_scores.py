@@ -16,7 +16,7 @@ from distsgd.runner import data
 from distsgd.runner.launchers.planned_runs import open_folder
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.metrics import score_key
-from distsgd.runner.stacks.engines import simulate
+from distsgd.runner.simulator.run import simulate
 from distsgd.runner.training.train import train
 
 CPU = torch.device("cpu")

@@ -56,23 +56,26 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "configuration": "machine data runs cluster emulation",
     "request": "machine data runs report configuration",
     "plan": "machine data runs report configuration request",
-    "stacked_model": "",
-    "runtimes": "data runs",
+    "runtimes": "runs",
     "runtimes.real": "data cluster runtimes",
-    "runtimes.virtual": "cluster runtimes",
-    "runtimes.stacked": "data stacked_model runtimes",
-    "training": "machine data runs cluster emulation configuration stacked_model runtimes runtimes.real "
-    "runtimes.virtual",
-    "stacks": "data runs cluster configuration stacked_model runtimes runtimes.virtual runtimes.stacked training",
-    "launchers": "request plan machine runs emulation configuration runtimes.real training stacks",
+    "training": "machine data runs cluster emulation configuration runtimes runtimes.real",
+    "simulator.gradients.layers": "",
+    "simulator.gradients": "data",
+    "simulator": "data runs cluster configuration runtimes training simulator.gradients.layers simulator.gradients",
+    "simulator.events": "machine runs cluster configuration runtimes training simulator.gradients simulator",
+    "simulator.stacked": "data runs cluster configuration runtimes training simulator.gradients.layers "
+    "simulator.gradients simulator simulator.events",
+    "simulator.run": "runs cluster configuration simulator simulator.events simulator.stacked",
+    "launchers": "request plan machine data runs emulation configuration runtimes.real training simulator.run",
     "studies": "request plan runs configuration report",
     "tuning": "request plan runs configuration",
     "claims": "request runs report studies",
-    "planning": "request data runs cluster configuration report training",
-    "racing": "request plan data cluster configuration report training planning",
+    "planning": "request data runs cluster configuration report training simulator simulator.events",
+    "racing": "request plan data cluster configuration report simulator simulator.events planning",
     "commands": "request plan machine data runs cluster emulation configuration launchers report studies claims "
     "planning racing tuning",
 }
+SINGLE_FILES = {"simulator.run"}
 BASE = {"", "settings", "problems"}
 COMMANDS = {"main", "experiments"}
 """These top-level modules may import every package."""
@@ -189,8 +192,8 @@ def test_adapters_use_only_the_public_side_of_the_participant():
 
 def room_of(name: str) -> str:
     """Return the innermost package of runner/ that holds a dotted name, or "" for a top-level module."""
-    *folders, _ = name.split(".")
-    return next((room for end in (2, 1) if (room := ".".join(folders[:end])) in ROOMS), "")
+    parts = name.split(".")
+    return next((room for end in (3, 2, 1) if (room := ".".join(parts[:end])) in ROOMS), "")
 
 
 def test_rooms_stand_on_one_another_and_no_two_on_each_other():
@@ -199,14 +202,15 @@ def test_rooms_stand_on_one_another_and_no_two_on_each_other():
         assert {*below.split()} <= known, f"{room} stands on rooms that come later"
         known.add(room)
     folders = {path.parent.relative_to(ROOT / "runner") for path in (ROOT / "runner").rglob("*.py")}
-    assert {".".join(folder.parts) for folder in folders} == {"", *ROOMS}
+    assert {".".join(folder.parts) for folder in folders} == {"", *ROOMS} - SINGLE_FILES
 
 
 @pytest.mark.parametrize("room", ["", *ROOMS])
 def test_a_room_imports_those_below_it_only(room):
     used = set()
-    for path in (ROOT / "runner" / room.replace(".", "/")).glob("*.py"):
-        if not room and path.stem in COMMANDS:
+    place = ROOT / "runner" / room.replace(".", "/")
+    for path in [place.with_suffix(".py")] if room in SINGLE_FILES else place.glob("*.py"):
+        if (not room and path.stem in COMMANDS) or f"{room}.{path.stem}" in SINGLE_FILES:
             continue
         ours = [name.removeprefix("distsgd.runner.") for name in named(path) if name.startswith("distsgd.runner.")]
         used |= (reached := {room_of(name) for name in ours} - {room, *BASE})

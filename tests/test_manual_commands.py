@@ -26,7 +26,7 @@ from distsgd.runner.request import catalogue
 from distsgd.runner.request.parsing import parse
 from distsgd.runner.request.request import Request
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.stacks.engines import simulate
+from distsgd.runner.simulator.run import simulate
 from distsgd.split_batch.settings import Settings
 
 CODE = "".join(code for page in PAGES for code in blocks(r"\w*", page.read_text())).replace("\\\n", " ")

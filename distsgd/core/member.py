@@ -303,7 +303,7 @@ class Member(ABC):
         self.is_away = False
 
     def record(self, **values: float | torch.Tensor) -> None:  # noqa: B027 - a user's loop has no evaluations
-        """See `runner.runtimes.noting`, also for `measure`."""
+        """See `runner.runtimes.metrics`, also for `measure`."""
 
     def measure(self, g: Vector) -> None: ...  # noqa: B027
 

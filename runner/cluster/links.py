@@ -9,7 +9,7 @@ With `window_bytes`, a connection also carries at most one window per round trip
 between two workers, but leaves the rest of the bandwidth to other connections.
 
 An all-reduce starts when its last member arrives, and a formula gives its time (Thakur, Rabenseifner, Gropp 2005).
-`runner.runtimes.virtual.sharing` handles all-reduces that overlap with other traffic.
+`runner.simulator.events.sharing` handles all-reduces that overlap with other traffic.
 """
 
 from __future__ import annotations

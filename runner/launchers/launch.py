@@ -126,7 +126,7 @@ class Sweep:
 
     def run_together(self, every: list[LaunchedRun]) -> None:
         """Simulate `launcher.at_once` stacks at a time, and divide the cores among them."""
-        from distsgd.runner.stacks.engines import stacks_of
+        from distsgd.runner.simulator.run import stacks_of
 
         first = every[0].config
         at_once = first.launcher.jobs or first.launcher.at_once or (1 if first.device == "cuda" else cores())

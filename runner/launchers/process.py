@@ -30,7 +30,7 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import apart
 from distsgd.runner.runtimes.real.group import process_group
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.stacks.engines import simulate_together
+from distsgd.runner.simulator.run import simulate_together
 from distsgd.runner.training.elastic import train_elastically
 from distsgd.runner.training.train import train
 

@@ -16,8 +16,8 @@ from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.errors import ConfigError, DistsgdError
 from distsgd.runner.settings.identity import chosen
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.training import repetition
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events import repetition
+from distsgd.runner.simulator.events.simulation import Simulation
 
 SAMPLED = 96  # the number of steps to simulate if they cannot be extrapolated
 CYCLES = 100  # limits the search for repeating steps, which may never succeed with compression

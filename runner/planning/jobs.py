@@ -18,8 +18,8 @@ from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.planning.clock import Asked
 from distsgd.runner.planning.surviving import OPTIMIZER_VECTORS, Job
-from distsgd.runner.training.lessons import Lesson
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.cache import CachedResult
+from distsgd.runner.simulator.events.simulation import Simulation
 
 
 def job_of(asked: Asked, step_s_at: Callable[[float | None], float] | None = None) -> Job:
@@ -68,6 +68,6 @@ def state_vectors(asked: Asked, meetings: int = 1) -> float:
 
     with closing(Simulation(config, torch.device("cpu"), meetings * steps)) as simulation:
         if not config.timing_only:
-            simulation.learn_from(Lesson([], []))
+            simulation.learn_from(CachedResult([], []))
         simulation.run(count)
     return max(counts)

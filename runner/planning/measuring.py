@@ -15,8 +15,8 @@ from distsgd.runner.data import prepare
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.request import Request
 from distsgd.runner.settings.schema import Composed, Config
+from distsgd.runner.simulator.events.simulation import Simulation
 from distsgd.runner.training.proportions import modelled_layers
-from distsgd.runner.training.simulation import Simulation
 
 REPEATS, LIMIT_S = 20, 20.0
 

@@ -384,6 +384,10 @@ class Problem:
         return torch.cuda.get_rng_state(self.device) if self.device.type == "cuda" else torch.get_rng_state()
 
 
+def copied(buffers: dict[str, Tensor]) -> dict[str, Tensor]:
+    return {name: buffer.clone() for name, buffer in buffers.items()}
+
+
 def make_problem(config: Config, model: nn.Module, device: torch.device | str) -> Problem:
     """Build the problem with the speed-ups that the device supports. On a GPU, this sets torch's global switches."""
     device = torch.device(device)

@@ -15,8 +15,8 @@ from distsgd.runner.racing.ladder import Point
 from distsgd.runner.racing.lines import resolved
 from distsgd.runner.racing.task import Task, composed
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.training.lessons import Lesson
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.cache import CachedResult
+from distsgd.runner.simulator.events.simulation import Simulation
 
 
 class Demands(NamedTuple):
@@ -48,7 +48,7 @@ def _step(config: Config, bandwidth: float | None = None) -> tuple[float, float]
     if bandwidth is not None:
         config = config | {"cluster": with_bandwidth(config.cluster, bandwidth)}
     with closing(Simulation(config, torch.device("cpu"))) as simulation:
-        simulation.learn_from(Lesson([], []))
+        simulation.learn_from(CachedResult([], []))
         simulation.run(lambda worker, x: None)
     workers = simulation.cluster.workers
     sent, steps = sum(worker.breakdown.bytes_sent for worker in workers) / config.workers, workers[0].draws

@@ -16,11 +16,11 @@ from distsgd.core.real.messages import Post
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import HaltedError
 from distsgd.runner.machine.halting import SIGNALS
+from distsgd.runner.problems.problem import copied
 from distsgd.runner.runs import own_values
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row
-from distsgd.runner.runtimes.gradients import copied
-from distsgd.runner.runtimes.noting import Values
+from distsgd.runner.runtimes.metrics import Values
 from distsgd.runner.runtimes.real.consistent_cut import Cut, wait_until_quiet
 from distsgd.runner.training.checkpointing import Checkpointer
 from distsgd.runner.training.evaluation import Evaluator, gather, gather_json

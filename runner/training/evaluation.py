@@ -21,13 +21,12 @@ from distsgd.runner.data.dataset import Dataset
 from distsgd.runner.data.sampling import Limited, Sampler
 from distsgd.runner.data.scored import Scored
 from distsgd.runner.problems.pieces import pieces_of
-from distsgd.runner.problems.problem import Problem, Score
+from distsgd.runner.problems.problem import Problem, Score, copied
 from distsgd.runner.problems.randomness import kept_generators
 from distsgd.runner.runs import own_values
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row, finite
-from distsgd.runner.runtimes.gradients import copied
-from distsgd.runner.runtimes.noting import Values
+from distsgd.runner.runtimes.metrics import Values
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.saving import Keep, Weights
 

@@ -20,7 +20,7 @@ UNLUCKY = """
 import os, signal, time
 from distsgd.runner.main import main
 from distsgd.runner.launchers import process
-from distsgd.runner.stacks import engines
+from distsgd.runner.simulator import run as engines
 
 def in_turn(runs, device):
     print("seeds", *(config.seed for config, _ in runs))

@@ -21,8 +21,8 @@ from distsgd.runner.problems.problem import make_problem
 from distsgd.runner.settings.config import conf_dir, select
 from distsgd.runner.settings.identity import ledger
 from distsgd.runner.settings.schema import Config
+from distsgd.runner.simulator.events.simulation import Simulation
 from distsgd.runner.training.components import assemble
-from distsgd.runner.training.simulation import Simulation
 
 CPU = torch.device("cpu")
 OPTIONS = sorted(path.stem for path in (conf_dir() / "algorithm").glob("*.yaml"))

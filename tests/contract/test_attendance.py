@@ -13,10 +13,10 @@ from distsgd.algorithms.streaming_diloco import StreamingDiLoCo
 from distsgd.algorithms.switch import Switch
 from distsgd.runner.runs.files import read_rows
 from distsgd.runner.runtimes.attendance import Attendance
-from distsgd.runner.stacks.engines import simulate
-from distsgd.runner.training import simulation
+from distsgd.runner.simulator.events import simulation
+from distsgd.runner.simulator.events.simulation import Simulation
+from distsgd.runner.simulator.run import simulate
 from distsgd.runner.training.components import assemble
-from distsgd.runner.training.simulation import Simulation
 
 CONTINUE = "failures.collective=continue"
 VIRTUAL = (*SMALL, "launcher=simulated", "launcher.threads=1", "cluster=laptop")

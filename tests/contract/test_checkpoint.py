@@ -12,8 +12,8 @@ from torch import Tensor
 from distsgd.core.conf.build import locate
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.settings.schema import Config
+from distsgd.runner.simulator.events.simulation import Simulation
 from distsgd.runner.training.components import assemble
-from distsgd.runner.training.simulation import Simulation
 
 COMPRESSED = ["allreduce compression=top_k", "allreduce compression=power_sgd", "k_avg compression=sign"]
 BY_SPEED = "streaming_diloco algorithm.overlap=5 algorithm.base.by_speed=true"  # its speeds are under way

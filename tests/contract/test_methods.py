@@ -31,8 +31,8 @@ from distsgd.algorithms.stepwise import LocalSteps, State
 from distsgd.algorithms.worker import Worker
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.stacks.engines import simulate
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events.simulation import Simulation
+from distsgd.runner.simulator.run import simulate
 
 GAP = 0.025
 """The gap in nats that may remain after 144 noisy steps. It starts at 0.5."""

@@ -30,7 +30,7 @@ from methods import (
 from test_methods import GAP, TOP1, check_conduct, top1
 
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.stacks.engines import simulate
+from distsgd.runner.simulator.run import simulate
 from distsgd.runner.training.train import train
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.usefixtures("one_thread")]

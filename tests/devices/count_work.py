@@ -132,7 +132,7 @@ def simulated_step_of(machine, typed):
     from harness import configure
     from runs import GPU
 
-    from distsgd.runner.stacks.engines import simulate
+    from distsgd.runner.simulator.run import simulate
 
     def counts(steps):
         words = f"{RESNETS} {typed} steps={steps}".split()

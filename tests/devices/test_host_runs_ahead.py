@@ -15,9 +15,9 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from distsgd.algorithms.compression import sparsification
 from distsgd.runner.data.imagenet import imagenet
-from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
+from distsgd.runner.simulator.events.simulation import Simulation
+from distsgd.runner.simulator.events.worker import VirtualWorker
 from distsgd.runner.training.components import assemble
-from distsgd.runner.training.simulation import Simulation
 
 pytestmark = [pytest.mark.needs("stand_in"), pytest.mark.multiproc, pytest.mark.slow, pytest.mark.gate]
 STEPS = 4

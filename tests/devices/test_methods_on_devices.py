@@ -11,9 +11,9 @@ from runs import BACKENDS, COMPRESSIONS, CPU, GPU, METHODS, short
 from test_own_loop_on_devices import train
 
 from distsgd.runner.settings.config import conf_dir
-from distsgd.runner.stacks.engines import simulate
+from distsgd.runner.simulator.events.simulation import Simulation
+from distsgd.runner.simulator.run import simulate
 from distsgd.runner.training.components import assemble
-from distsgd.runner.training.simulation import Simulation
 
 pytestmark = [pytest.mark.needs("stand_in"), pytest.mark.multiproc, pytest.mark.slow]
 ASYNCHRONOUS = [

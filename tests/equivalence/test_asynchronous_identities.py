@@ -6,7 +6,7 @@ from harness import DOUBLE, SMALL, configure, relative, run, run_processes, simu
 from references import Reference
 from torch import Tensor
 
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events.simulation import Simulation
 
 STEPS = 40
 DECAY = "optimizer.weight_decay=0.01"

@@ -17,8 +17,8 @@ from hypothesis import strategies as st
 from torch import Tensor
 
 from distsgd.runner.settings.schema import Config
+from distsgd.runner.simulator.events.simulation import Simulation
 from distsgd.runner.training.components import assemble
-from distsgd.runner.training.simulation import Simulation
 
 DECAY = 0.01
 TINY = (

@@ -20,8 +20,8 @@ from torch.distributed.algorithms.model_averaging.hierarchical_model_averager im
 
 from distsgd.runner.problems.optimizer import OURS
 from distsgd.runner.settings.schema import Config
+from distsgd.runner.simulator.events.simulation import Simulation
 from distsgd.runner.training.components import assemble
-from distsgd.runner.training.simulation import Simulation
 
 STEPS = 30
 SETTINGS = (*SMALL, *DOUBLE, "gpus_per_node=1", "epochs=2", "optimizer=sgd", "optimizer.lr=0.05")

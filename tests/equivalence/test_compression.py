@@ -21,7 +21,7 @@ from distsgd.algorithms.worker import Group
 from distsgd.core.stand_in import STAND_IN
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.settings.config import conf_dir
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events.simulation import Simulation
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 

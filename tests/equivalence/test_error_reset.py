@@ -8,7 +8,7 @@ from refusals import refused
 from test_formulas import SETTINGS, STEPS
 
 from distsgd.algorithms.compression.sparsification import RandomK
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events.simulation import Simulation
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 

@@ -9,7 +9,7 @@ from harness import configure, relative, run, simulated_run
 from distsgd import Stepwise
 from distsgd.errors import ConfigError, RunFailedError
 from distsgd.runner.configuration.samplers import sampler_of
-from distsgd.runner.training.task import Task
+from distsgd.runner.simulator.task import Task
 
 WORKERS, CLIENTS, PERIOD, ROUNDS, RATE = 2, 6, 3, 8, 0.05
 LINE = f"""nodes={WORKERS} gpus_per_node=1 clients={CLIENTS} algorithm.period={PERIOD} steps={PERIOD * ROUNDS}

@@ -13,7 +13,7 @@ from torch import Tensor
 
 from distsgd.algorithms.diloco import kept_of
 from distsgd.algorithms.noloco import pairs_at
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events.simulation import Simulation
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 

@@ -8,8 +8,8 @@ from harness import DOUBLE, SMALL, collect, configure, run_processes, simulated
 from torch import Tensor
 
 from distsgd.runner.settings.schema import Config
+from distsgd.runner.simulator.events.simulation import Simulation
 from distsgd.runner.training.components import assemble
-from distsgd.runner.training.simulation import Simulation
 
 STILL = ("optimizer=sgd", "optimizer.lr=1e-30", "optimizer.weight_decay=0", "schedule=constant", "epochs=1")
 SLOWMO = ("algorithm=slowmo_osgp", "algorithm.slow_lr=1", "algorithm.slow_momentum=0", "algorithm.period=5")

@@ -13,7 +13,7 @@ import distsgd
 from distsgd import InMemory
 from distsgd.runner.configuration.factories import make_task
 from distsgd.runner.settings.identity import identity
-from distsgd.runner.training.task import Task
+from distsgd.runner.simulator.task import Task
 from distsgd.runner.tuning.search import searches_of
 
 BASE = "nodes=2 gpus_per_node=1 steps=7 evaluation.every_steps=3 batch_size=8 problem.dtype=float64 model.hidden=[8]"

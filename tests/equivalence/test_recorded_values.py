@@ -17,9 +17,9 @@ from distsgd.runner.runs.finding import find_runs
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.settings.config import freeze
 from distsgd.runner.settings.identity import identity
-from distsgd.runner.stacks import stack
-from distsgd.runner.stacks.engines import simulate
-from distsgd.runner.training.task import Task
+from distsgd.runner.simulator.run import simulate
+from distsgd.runner.simulator.stacked import stack
+from distsgd.runner.simulator.task import Task
 
 CPU = torch.device("cpu")
 DRIFTING, RANKED, SERVED = (f"algorithm=recording_methods:{each}" for each in ("Drifting", "Ranked", "Served"))

@@ -29,12 +29,12 @@ from omegaconf import OmegaConf
 
 from distsgd.core.conf.build import locate
 from distsgd.runner.data.fashion_mnist import DEBIAN
-from distsgd.runner.runtimes.stacked.rows import matrices
 from distsgd.runner.settings.config import conf_dir
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.stacks.engines import simulate
-from distsgd.runner.stacks.training import Training
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events.simulation import Simulation
+from distsgd.runner.simulator.run import simulate
+from distsgd.runner.simulator.stacked.rows import matrices
+from distsgd.runner.simulator.stacked.training import Training
 from distsgd.runner.training.train import train
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.usefixtures("one_thread")]

@@ -14,8 +14,8 @@ from test_stacked import assert_same_records, make
 
 from distsgd import DistributedOptimizer
 from distsgd.errors import LoopError, RunFailedError
-from distsgd.runner.stacks.engines import simulate
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events.simulation import Simulation
+from distsgd.runner.simulator.run import simulate
 
 CPU = torch.device("cpu")
 SHARP, EXTRA, REPEATING = (f"algorithm=several_gradients:{each}" for each in ("Sharp", "Extragradient", "Repeating"))

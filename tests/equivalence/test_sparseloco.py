@@ -16,7 +16,7 @@ from distsgd.algorithms.compression.sparse_2bit import CODES, Sparse2Bit
 from distsgd.algorithms.compression.sparse_merging import faded
 from distsgd.own_loop.method import make_method
 from distsgd.runner.runtimes.attendance import Attendance
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events.simulation import Simulation
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 

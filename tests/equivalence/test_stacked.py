@@ -11,9 +11,10 @@ from distsgd import State, Stepwise
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.files import read_rows
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.runtimes.stacked.worker import StackedWorker
-from distsgd.runner.stacked_model import model
-from distsgd.runner.stacks import engines, records, stack, training
+from distsgd.runner.simulator import run as engines
+from distsgd.runner.simulator.gradients.layers import model
+from distsgd.runner.simulator.stacked import records, stack, training
+from distsgd.runner.simulator.stacked.worker import StackedWorker
 
 CPU = torch.device("cpu")
 BASE = (

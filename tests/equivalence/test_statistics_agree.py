@@ -19,7 +19,7 @@ from harness import SMALL, configure, run_processes
 
 from distsgd.runner.problems.problem import Problem
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.stacks.engines import simulate
+from distsgd.runner.simulator.run import simulate
 from distsgd.runner.training.train import train
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]

@@ -23,8 +23,8 @@ from distsgd.errors import LoopError
 from distsgd.own_loop.by_speed.loop import CommonSteps
 from distsgd.own_loop.mean_model.averaging import own_weights
 from distsgd.runner.configuration.factories import make_model
+from distsgd.runner.simulator.events.simulation import Simulation
 from distsgd.runner.training.components import assemble
-from distsgd.runner.training.simulation import Simulation
 
 CPU = torch.device("cpu")
 QUICK_BEATS = mock.patch.object(timing, "LONGEST_BEAT_S", 0.02)

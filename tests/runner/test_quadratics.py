@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 from refusals import refused
 
 from distsgd.runner.problems.quadratics import LeastSquares, Quadratics
-from distsgd.runner.stacks.engines import simulate
+from distsgd.runner.simulator.evaluate import SHORT, _distances_of_short
+from distsgd.runner.simulator.run import simulate
 from distsgd.runner.training.evaluation import distance_between, mean_in_order
-from distsgd.runner.training.virtual_evaluation import SHORT, _distances_of_short
 
 CPU = torch.device("cpu")
 

@@ -16,8 +16,8 @@ from distsgd.models.resnet import resnet20
 from distsgd.models.small import cifar_cnn, lenet, mlp, strided_cnn
 from distsgd.runner.problems.losses import IGNORED, WithExtraLoss
 from distsgd.runner.problems.problem import Problem
-from distsgd.runner.stacked_model import model as stacking
-from distsgd.runner.stacked_model.model import stacked_model
+from distsgd.runner.simulator.gradients.layers import model as stacking
+from distsgd.runner.simulator.gradients.layers.model import stacked_model
 
 CLASSES = 7
 

@@ -22,7 +22,7 @@ from distsgd.core.real.worker import OWN_BUFFERS, GradientRequest, RealWorker
 from distsgd.runner.data.dataset import Batches
 from distsgd.runner.problems.optimizer import LocalOptimizer
 from distsgd.runner.problems.problem import Problem
-from distsgd.runner.runtimes.noting import Noting
+from distsgd.runner.runtimes.metrics import WithMetrics
 from distsgd.runner.runtimes.real.in_place import IN_THE_MODEL, InPlaceSteps, step_in_pieces
 from distsgd.runner.runtimes.real.modelled import Modelled
 from distsgd.runner.runtimes.real.surviving_ddp import SurvivingDDP
@@ -32,7 +32,7 @@ Reducer = Any  # torch's DDP, or `SurvivingDDP`
 DONE, HOLD = -1, -2  # orders to followers: training is over; stop for a checkpoint
 
 
-class ProcessWorker(Noting, RealWorker):
+class ProcessWorker(WithMetrics, RealWorker):
     """A worker or server on this process. `training.components.assemble` gives it its parts."""
 
     optimizer: LocalOptimizer

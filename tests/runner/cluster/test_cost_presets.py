@@ -10,7 +10,7 @@ from harness import configure
 from distsgd.core.conf.build import build
 from distsgd.core.stand_in import StandIn
 from distsgd.runner.settings.config import conf_dir
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events.simulation import Simulation
 
 TABLE = Path(__file__).parents[3] / "results/published/gpu_throughput.csv"
 ROWS = list(csv.DictReader(TABLE.read_text(encoding="utf-8").splitlines()))

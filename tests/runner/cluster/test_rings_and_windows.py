@@ -14,8 +14,8 @@ from distsgd.runner.cluster.caveats import caveats
 from distsgd.runner.cluster.links import Link, Network
 from distsgd.runner.cluster.regions import measured_pairs
 from distsgd.runner.cluster.rings import GLOO_COPYING, GLOO_SEGMENT, LIBRARIES, NCCL_IN_FLIGHT
-from distsgd.runner.training import repetition
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events import repetition
+from distsgd.runner.simulator.events.simulation import Simulation
 
 FAST, PLAIN = Link(0, 1e12), Link(0, 1e9)
 TIMING = ("launcher=simulated", "problem=none", "cost.message_bytes=1e8", "cost.seconds_per_gradient=1")

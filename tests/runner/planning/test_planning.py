@@ -26,7 +26,7 @@ from distsgd.runner.request.compose import compose
 from distsgd.runner.request.request import Request
 from distsgd.runner.settings.config import conf_dir
 from distsgd.runner.settings.identity import ledger
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events.simulation import Simulation
 
 CLUSTER = (
     *("nodes=4", "gpus_per_node=1", "cluster=10gbe", "cluster.inter.latency_s=0", "cluster.inter.bandwidth=1.25e8"),

@@ -22,7 +22,7 @@ from distsgd.runner.planning.methods import on_cluster
 from distsgd.runner.planning.plan import ways
 from distsgd.runner.planning.surviving import DISK, Hazard, Job, better, restarting, surviving
 from distsgd.runner.request.request import Request
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events.simulation import Simulation
 
 CLUSTER = (
     *("nodes=6", "gpus_per_node=1", "cluster=10gbe", "cluster.inter.latency_s=0", "cluster.inter.bandwidth=1.25e8"),

@@ -20,7 +20,7 @@ from distsgd.runner.runs.finding import find_runs
 from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.runs.run import damage, read_evaluations
 from distsgd.runner.settings.identity import identity
-from distsgd.runner.stacks.engines import simulate
+from distsgd.runner.simulator.run import simulate
 
 DAMAGES = {
     "empty": lambda whole, other: b"",

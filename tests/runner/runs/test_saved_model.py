@@ -24,7 +24,7 @@ from distsgd.runner.request.request import Request
 from distsgd.runner.runs import checkpoints, saved_model
 from distsgd.runner.runs.files import write_json
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.stacks.engines import simulate
+from distsgd.runner.simulator.run import simulate
 
 SHORT = f"model={__name__}:Tied device=cpu nodes=2 steps=7 batch_size=8 dataset.test_samples=50"
 

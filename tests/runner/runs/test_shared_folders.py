@@ -18,7 +18,7 @@ from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.runs.files import write_json
 from distsgd.runner.runs.finding import find_runs
 from distsgd.runner.runs.folder import RunFolder, run_folder
-from distsgd.runner.training import lessons
+from distsgd.runner.simulator import cache
 
 
 @pytest.fixture
@@ -54,9 +54,9 @@ def restricted(folder: Path, mode: int) -> Iterator[None]:
 def test_a_note_that_cannot_be_written_fails_no_run(run):
     config, notes = run.config(), Path("results/.learnt")
     with restricted(notes, 0o555):
-        lessons.keep(config, run.path, "events")
+        cache.keep(config, run.path, "events")
     assert not [*notes.iterdir()]
-    lessons.keep(config, run.path, "events")
+    cache.keep(config, run.path, "events")
     assert len([*notes.iterdir()]) == 1
 
 

@@ -22,7 +22,7 @@ from distsgd.runner.runs.tracker_process import Curves
 from distsgd.runner.runs.trackers import TRACKERS
 from distsgd.runner.settings.config import CHOICES, freeze
 from distsgd.runner.settings.identity import identity
-from distsgd.runner.stacks.engines import simulate
+from distsgd.runner.simulator.run import simulate
 
 REAL = (*SMALL, "launcher=local", "nodes=2", "algorithm=sgp")
 SIMULATED = (*SMALL, "launcher=simulated", "nodes=2", "gpus_per_node=1")

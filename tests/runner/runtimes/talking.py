@@ -8,7 +8,7 @@ from typing import Any
 from virtual import CPU
 
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events.simulation import Simulation
 
 SENT_S, V, B = 0.1, 1e8, 1e9
 PLAIN = ("algorithm=gossip_push", "algorithm.budget=equal")

@@ -16,7 +16,7 @@ from virtual import CPU, play, timing
 from distsgd.algorithms.allreduce import AllReduce
 from distsgd.algorithms.stepwise import LocalSteps
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.stacks.engines import simulate
+from distsgd.runner.simulator.run import simulate
 
 CONTINUE = "failures.collective=continue"
 VIRTUAL = (*SMALL, "launcher=simulated")

@@ -11,7 +11,7 @@ from virtual import play, timing
 
 from distsgd.runner.problems.problem import make_problem
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events.simulation import Simulation
 
 STEPS = 3
 

@@ -20,8 +20,8 @@ from distsgd.core.handles import Ready
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.stacks.engines import simulate
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events.simulation import Simulation
+from distsgd.runner.simulator.run import simulate
 
 CPU = torch.device("cpu")
 SYNCHRONOUS = ["InPlace", "MeanGradient", "MeanModel", "Neighbours", "Overlapped", "BeforeItIsRead", "Resent"]

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from distsgd.core.handles import Ready
 from distsgd.runner.errors import DeadlockError
-from distsgd.runner.runtimes.virtual.engine import Engine, Pending, Task, VirtualClock
+from distsgd.runner.simulator.events.engine import Engine, Pending, Task, VirtualClock
 
 
 class Alarm(Pending[float]):

@@ -15,10 +15,11 @@ from distsgd import models
 from distsgd.core.stand_in import STAND_IN
 from distsgd.models.layers import Dropout
 from distsgd.runner.problems.problem import Problem
-from distsgd.runner.runtimes.gradients import Batched, NoGradients, Pool, Replicas
-from distsgd.runner.stacked_model import model as stacked
-from distsgd.runner.stacked_model.model import StackedModel, stacked_model
-from distsgd.runner.stacks.engines import simulate
+from distsgd.runner.simulator.gradients.layers import model as stacked
+from distsgd.runner.simulator.gradients.layers.model import StackedModel, stacked_model
+from distsgd.runner.simulator.gradients.replicas import Replicas
+from distsgd.runner.simulator.gradients.sources import Batched, NoGradients, Pool
+from distsgd.runner.simulator.run import simulate
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 

@@ -16,7 +16,7 @@ from distsgd.runner.problems.optimizer import LocalOptimizer
 from distsgd.runner.problems.problem import Problem
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.settings.config import conf_dir
-from distsgd.runner.stacks.engines import simulate
+from distsgd.runner.simulator.run import simulate
 from distsgd.runner.training.components import assemble
 from distsgd.runner.training.train import train
 

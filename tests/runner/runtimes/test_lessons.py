@@ -13,8 +13,8 @@ from harness import SMALL, configure
 from distsgd.runner.data.dataset import InMemory
 from distsgd.runner.settings.config import conf_dir
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.stacks.engines import simulate
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events.simulation import Simulation
+from distsgd.runner.simulator.run import simulate
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from virtual import CPU, Played, changed, play, timing
 
 from distsgd.runner.errors import ConfigError, RunFailedError
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events.simulation import Simulation
 
 ALLREDUCE, SGP, DPSGD = ("algorithm=allreduce",), ("algorithm=sgp",), ("algorithm=dpsgd", "topology=ring")
 

@@ -7,8 +7,9 @@ from distsgd.core.real import exchange, messages
 from distsgd.core.real.transport import MeanRequest
 from distsgd.core.real.worker import GradientRequest
 from distsgd.runner.launchers import process
-from distsgd.runner.runtimes.virtual import messages as virtual_messages
-from distsgd.runner.runtimes.virtual import reductions, simulator
+from distsgd.runner.simulator.events import messages as virtual_messages
+from distsgd.runner.simulator.events import reductions
+from distsgd.runner.simulator.events import worker as simulator
 
 TYPES = (
     *(GradientRequest, MeanRequest, exchange.Exchange, messages.Receipt),

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from virtual import CPU, play, timing
 
 from distsgd.algorithms.pace import Pace
-from distsgd.runner.stacks.engines import simulate
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events.simulation import Simulation
+from distsgd.runner.simulator.run import simulate
 
 LOCAL = ("algorithm=local_sgd", "algorithm.period=8")
 BY_SPEED = "algorithm.base.by_speed=true"

@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from virtual import CPU, changed, timing
 
 from distsgd.algorithms.dpsgd import DPSGD
-from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
-from distsgd.runner.training import repetition
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events import repetition
+from distsgd.runner.simulator.events.simulation import Simulation
+from distsgd.runner.simulator.events.worker import VirtualWorker
 
 METHODS = {
     "allreduce": (),

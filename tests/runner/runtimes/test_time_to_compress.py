@@ -22,9 +22,9 @@ from distsgd.runner.commands.plan import cost_overrides
 from distsgd.runner.racing.candidates import Candidate
 from distsgd.runner.racing.task import make_task
 from distsgd.runner.request.request import Request
-from distsgd.runner.runtimes.virtual.codec_clock import pieces_of
 from distsgd.runner.settings.identity import identity
-from distsgd.runner.training import repetition
+from distsgd.runner.simulator.events import repetition
+from distsgd.runner.simulator.events.codec_clock import pieces_of
 
 STEPS, BYTES = 4, 4e8
 LARGE, ON_CPU = f"cost.message_bytes={BYTES:.0f}", "cost.compress_on=cpu"

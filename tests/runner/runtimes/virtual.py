@@ -12,11 +12,11 @@ import torch
 from harness import configure
 
 from distsgd.algorithms.worker import Vector
-from distsgd.runner.runtimes.gradients import Work
-from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
 from distsgd.runner.settings.config import select
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events.simulation import Simulation
+from distsgd.runner.simulator.events.worker import VirtualWorker
+from distsgd.runner.simulator.gradients.sources import Work
 
 CPU = torch.device("cpu")
 PLAIN = (

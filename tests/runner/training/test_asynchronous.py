@@ -17,12 +17,12 @@ from harness import SMALL, configure, run_processes
 from distsgd.runner.configuration.factories import make_optimizer, make_sampler
 from distsgd.runner.data import load
 from distsgd.runner.data.sampling import QueuedBatches
-from distsgd.runner.runtimes.gradients import Work
-from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.stacks.engines import simulate
+from distsgd.runner.simulator.events.simulation import Simulation
+from distsgd.runner.simulator.events.worker import VirtualWorker
+from distsgd.runner.simulator.gradients.sources import Work
+from distsgd.runner.simulator.run import simulate
 from distsgd.runner.training.components import assemble
-from distsgd.runner.training.simulation import Simulation
 from distsgd.runner.training.train import train
 
 EPOCHS, STEPS = 3, 5

@@ -19,7 +19,7 @@ from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row
 from distsgd.runner.settings.identity import identity
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.stacks.engines import simulate
+from distsgd.runner.simulator.run import simulate
 from distsgd.runner.training.train import train
 
 CPU = torch.device("cpu")

@@ -9,7 +9,7 @@ from torch import nn
 
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.settings.identity import identity
-from distsgd.runner.stacks.engines import simulate
+from distsgd.runner.simulator.run import simulate
 
 SKEWED = ("launcher=simulated", "nodes=4", "gpus_per_node=1", "sampling=dirichlet", "sampling.alpha=0.05", "steps=12")
 

@@ -13,7 +13,7 @@ from distsgd.algorithms.compression.power_sgd import PowerSGD
 from distsgd.algorithms.decoupled_momentum import DeMo
 from distsgd.algorithms.worker import Layer
 from distsgd.runner.settings.identity import BY_SHAPE
-from distsgd.runner.training.simulation import Simulation
+from distsgd.runner.simulator.events.simulation import Simulation
 
 CPU = torch.device("cpu")
 NETWORK = "cost.network={_target_: distsgd.models.mlp, shape: [1, 10, 20], classes: 10, hidden: [300]}"

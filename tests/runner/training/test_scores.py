@@ -11,8 +11,8 @@ from torch.nn.functional import cross_entropy
 from distsgd.runner import data
 from distsgd.runner.configuration.factories import make_sampler, make_task
 from distsgd.runner.data.scored import Scored, validation_samples
-from distsgd.runner.stacked_model.model import stacked_model
-from distsgd.runner.stacks.engines import simulate
+from distsgd.runner.simulator.gradients.layers.model import stacked_model
+from distsgd.runner.simulator.run import simulate
 from distsgd.runner.training.train import train
 
 CPU = torch.device("cpu")

@@ -12,7 +12,7 @@ from harness import SMALL, configure, run_processes
 
 from distsgd.runner.settings.identity import identity
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.stacks.engines import simulate
+from distsgd.runner.simulator.run import simulate
 from distsgd.runner.training.train import train
 
 CPU = torch.device("cpu")

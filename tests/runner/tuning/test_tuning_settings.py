@@ -9,7 +9,7 @@ from distsgd.runner.request.request import Request
 from distsgd.runner.runs.stopping import Progress
 from distsgd.runner.settings.config import select
 from distsgd.runner.settings.identity import identity, settings, variant
-from distsgd.runner.stacks.engines import stacks_of
+from distsgd.runner.simulator.run import stacks_of
 from distsgd.runner.studies.of_sweep import study_of
 from distsgd.runner.tuning.search import searches_of
 

@@ -1,1 +1,0 @@
-"""Runs a synchronous method once for all workers: each of its vectors is a matrix with a row for each worker."""

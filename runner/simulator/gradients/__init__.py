@@ -1,0 +1,1 @@
+"""Computes the gradients of many workers."""

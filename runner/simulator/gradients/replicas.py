@@ -1,0 +1,70 @@
+"""The copies of a model that compute in threads, and the buffers of each simulated process."""
+
+import copy
+import threading
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import TypeVar
+
+import torch
+from torch import Tensor
+
+from distsgd.algorithms.worker import Vector
+from distsgd.core.member import Buffers
+from distsgd.core.torch_shortcuts import get_buffer, set_buffer
+from distsgd.runner.data.dataset import Batch
+from distsgd.runner.problems.problem import Problem, copied
+
+Item = TypeVar("Item")
+Result = TypeVar("Result")
+
+
+class Replicas:
+    """One copy of the problem per thread, and one set of buffers (BatchNorm statistics) per rank.
+
+    `threads_per_worker` affects rounding. Torch sets it per thread, so the pool's threads and the caller all get it.
+    """
+
+    def __init__(self, problem: Problem, ranks: int, threads: int, threads_per_worker: int) -> None:
+        self.problem, self.threads = problem, threads
+        initial = dict(problem.model.named_buffers())
+        self.buffers: list[Buffers] = [copied(initial) for _ in range(ranks)] if initial else []
+        torch.set_num_threads(threads_per_worker)
+        self._lock, self._local = threading.Lock(), threading.local()
+        self.pool = ThreadPoolExecutor(threads, "gradients", torch.set_num_threads, (threads_per_worker,))
+
+    def map(self, function: Callable[[Item], Result], items: Sequence[Item]) -> list[Result]:
+        """Apply the function to each item, in the pool if that can be faster."""
+        if self.threads == 1 or len(items) == 1:
+            return [function(item) for item in items]
+        return list(self.pool.map(function, items))
+
+    def holding(self, buffers: Buffers) -> Problem:
+        """Return the calling thread's copy of the problem, with these tensors as its buffers."""
+        if not hasattr(self._local, "problem"):
+            with self._lock:
+                self._local.problem = own = copy.deepcopy(self.problem)
+            modules = dict(own.model.named_modules())
+            paths = {name: name.rpartition(".") for name, _ in own.model.named_buffers()}
+            self._local.places = [(name, modules[path], leaf) for name, (path, _, leaf) in paths.items()]
+        for name, module, leaf in self._local.places:
+            if name in buffers:
+                set_buffer(module, leaf, buffers[name])
+        problem: Problem = self._local.problem
+        return problem
+
+    def gradient(self, rank: int, x: Vector, batch: Batch, key: tuple[int, ...]) -> tuple[Tensor, Vector]:
+        """Return a rank's loss and gradient, bit for bit as a real process does. `key` seeds the dropout masks."""
+        buffers = self.buffers[rank] if self.buffers else {}
+        result = self.holding(buffers).gradient(x, batch, key)
+        self.take_back(buffers)
+        return result
+
+    def take_back(self, buffers: Buffers) -> None:
+        """Update `buffers` after a pass, because the network may have replaced them with new tensors."""
+        for name, module, leaf in self._local.places:
+            if name in buffers:
+                buffers[name] = get_buffer(module, leaf)
+
+    def close(self) -> None:
+        self.pool.shutdown(cancel_futures=True)

@@ -1,0 +1,163 @@
+"""Sources of gradients for virtual workers: a thread pool, a batched pass, or none in a timing-only run.
+
+A worker calls `begin` when it asks for a gradient, and `result` when the virtual clock says that it is ready.
+A gradient depends only on (x, rank, draw) and on that rank's buffers, so the order of computing does not matter.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+import torch
+from torch import Tensor
+
+from distsgd.algorithms.worker import Layer, Vector
+from distsgd.core.member import Buffers
+from distsgd.core.stand_in import STAND_IN
+from distsgd.core.torch_shortcuts import keep_shared
+from distsgd.core.vectors import as_it_is
+from distsgd.runner.data.dataset import Batches, together
+from distsgd.runner.problems.problem import copied
+from distsgd.runner.simulator.gradients.replicas import Replicas
+
+Gradients = tuple[Sequence[Tensor], Sequence[Vector]]  # a loss () and a gradient (d,) for each GPU of a worker
+
+
+class Work(Protocol):
+    def result(self) -> Gradients: ...
+
+
+class Source:
+    """Computes gradients for virtual workers. The defaults suit a source without state."""
+
+    def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int) -> Work:
+        """Request a gradient at x on each GPU in `ranks`, for mini-batch number `draw` of worker `slot`."""
+        raise NotImplementedError
+
+    def forget(self, ranks: Sequence[int]) -> None:
+        """Cancel the requests of these ranks."""
+
+    def buffers_of(self, ranks: Sequence[int]) -> list[Buffers]:
+        """Return copies of these ranks' buffers."""
+        return []
+
+    def set_buffers(self, ranks: Sequence[int], buffers: list[Buffers]) -> None:
+        """Give these ranks copies of the buffers."""
+
+
+UNKNOWN_LAYERS = [Layer(f"layer {place}", (100,), slice(100 * place, 100 * place + 100)) for place in range(100)]
+
+
+class NoGradients(Source):
+    """The source for timing-only runs."""
+
+    def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int) -> Work:
+        return self
+
+    def result(self) -> Gradients:
+        return (), (STAND_IN,)  # type: ignore[return-value]
+
+
+@dataclass
+class Echo(Source):
+    """Its gradient at x is x."""
+
+    x: Any = None
+
+    def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int) -> Work:
+        return Echo(x)
+
+    def result(self) -> Gradients:
+        return (), (self.x,)
+
+
+@dataclass(slots=True, eq=False)
+class _Job:
+    """The gradient of one GPU."""
+
+    x: Vector
+    rank: int
+    batches: Batches
+    draw: int
+    key: tuple[int, ...]
+    done: tuple[Tensor, Vector] | None = None
+
+
+@dataclass(slots=True)
+class _WorkerJobs:
+    pool: Pool
+    jobs: list[_Job]
+
+    def result(self) -> Gradients:
+        if self.jobs[0].done is None:
+            self.pool.compute()
+        losses, gradients = zip(*(job.done for job in self.jobs if job.done is not None), strict=True)
+        return losses, gradients
+
+
+class Pool(Source):
+    """Waits until one gradient is due, then computes all requested ones in parallel threads.
+
+    Starting at once would be slower, because the threads would compete with the workers' steps for the interpreter.
+    """
+
+    def __init__(self, replicas: Replicas, batches: Sequence[Batches]) -> None:
+        self.replicas, self.batches = replicas, batches
+        self.waiting: list[_Job] = []
+
+    def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int) -> Work:
+        jobs = []
+        for lane, rank in enumerate(ranks):
+            own = x if len(ranks) == 1 else as_it_is(x)  # two threads must not read the same tensor
+            jobs.append(_Job(own, rank, self.batches[slot * len(ranks) + lane], draw, (slot, lane, draw)))
+        self.waiting += jobs
+        return _WorkerJobs(self, jobs)
+
+    def forget(self, ranks: Sequence[int]) -> None:
+        self.waiting = [job for job in self.waiting if job.rank not in ranks]
+
+    def buffers_of(self, ranks: Sequence[int]) -> list[Buffers]:
+        return [copied(self.replicas.buffers[rank]) for rank in ranks if self.replicas.buffers]
+
+    def set_buffers(self, ranks: Sequence[int], buffers: list[Buffers]) -> None:
+        for rank, each in zip(ranks if buffers else (), buffers, strict=True):
+            self.replicas.buffers[rank] = copied(each)
+
+    def compute(self) -> None:
+        jobs, self.waiting = self.waiting, []
+        self._compute(jobs)
+
+    def _compute(self, jobs: list[_Job]) -> None:
+        threads = min(self.replicas.threads, len(jobs))
+        queue = deque([*jobs, *[None] * threads])  # each None stops one thread
+        with keep_shared(job.x for job in jobs if threads > 1):
+            self.replicas.map(self._drain, [queue] * threads)
+
+    def _drain(self, queue: deque[_Job | None]) -> None:
+        while job := queue.popleft():
+            job.done = self.replicas.gradient(job.rank, job.x, job.batches(job.draw), job.key)
+
+
+class Batched(Pool):
+    """Lets the requested gradients share the passes of a model without buffers and dropout.
+
+    Only virtual time decides which gradients share a pass, so a run is still reproducible.
+    """
+
+    def __init__(self, replicas: Replicas, batches: Sequence[Batches], model: Any) -> None:
+        super().__init__(replicas, batches)
+        self.model = model
+
+    def _compute(self, jobs: list[_Job]) -> None:
+        rows = self.model.rows
+        self.replicas.map(self._compute_chunk, [jobs[at : at + rows] for at in range(0, len(jobs), rows)])
+
+    def _compute_chunk(self, jobs: list[_Job]) -> None:
+        inputs, labels = together([job.batches for job in jobs], [job.draw for job in jobs])
+        xs = torch.stack([job.x for job in jobs])
+        losses = self.model.gradients(xs, inputs, labels, gradients := torch.empty_like(xs), buffers={}, keys=())
+        for job, loss, g in zip(jobs, losses.unbind(), gradients.unbind(), strict=True):
+            job.done = loss, g

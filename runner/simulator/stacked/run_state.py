@@ -1,0 +1,84 @@
+"""What one run of a stack has of its own: its batches, its optimizers and its model's buffers."""
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Any, Protocol
+
+import torch
+from torch import Tensor
+
+from distsgd.core.member import Client
+from distsgd.runner.data.dataset import Batches
+from distsgd.runner.problems.optimizer import LocalOptimizer
+from distsgd.runner.schedules import Factors, Span
+from distsgd.runner.settings.schema import Config
+from distsgd.runner.simulator.gradients.replicas import Replicas
+
+ENTRY_BY_ENTRY = ("torch.optim.SGD", "torch.optim.Adam", "torch.optim.AdamW", "torch.optim.Adagrad")
+"""These optimizers may take several rows for one long vector."""
+
+
+class Compressor(Protocol):
+    """Takes the compressed means of one run. Its `workers` hold what the compression has not sent yet."""
+
+    @property
+    def workers(self) -> Sequence[Any]: ...
+    def gradient(self, g: Tensor, size: int, step: int) -> Tensor: ...
+    def rounded(self, x: Tensor, step: int) -> Tensor: ...
+    def mean(self, x: Tensor, size: int, since: Tensor | float | None, of: str, step: int) -> Tensor: ...
+
+
+class RunState:
+    """Its workers are cut into `pieces` of at most `rows`. That depends on no other run, so the bits do not either."""
+
+    compressor: Compressor | None = None
+    clients_at: Callable[[int], Sequence[Client]]  # those of its workers, by draw
+    known_loss: Callable[[int, int], float] | None = None  # by worker and draw. If it is set, the gradients are 0
+
+    def __init__(self, config: Config, replicas: Replicas, batches: Sequence[Batches], span: Span, rows: int) -> None:
+        self.config, self.replicas, self.batches = config, replicas, batches
+        n, problem, settings = config.workers, replicas.problem, dict(config.optimizer)
+        count = -(-n // rows)
+        self.pieces = [slice(number * n // count, (number + 1) * n // count) for number in range(count)]
+        self.joins_rows = settings["_target_"] in ENTRY_BY_ENTRY
+        self.clip_norm = settings.pop("clip_norm", None) if self.joins_rows else None  # each row is clipped by itself
+
+        def optimizer(rows: int) -> LocalOptimizer:
+            like = problem.x0.new_empty(1).expand(rows * problem.dimension)
+            made = LocalOptimizer(settings, config.schedule, like, span, layers=problem.layers)
+            made.overwrites_x = self.joins_rows
+            return made
+
+        sizes = [piece.stop - piece.start for piece in self.pieces]
+        self.by_piece = [[optimizer(size)] if self.joins_rows else [*map(optimizer, [1] * size)] for size in sizes]
+        self.optimizers = [each for optimizers in self.by_piece for each in optimizers]
+        self.past_rates = deque[float]()  # of the steps that the optimizers are ahead of the method
+        first = self.optimizers[0]
+        does_more = self.clip_norm or any(map(settings.get, ("momentum", "weight_decay", "maximize")))
+        self.is_plain = first.is_plain_sgd and isinstance(first.scheduler, Factors) and not does_more  # x - lr g
+
+    @property
+    def lr(self) -> float:
+        return self.past_rates[0] if self.past_rates else self.optimizers[0].lr
+
+    def joined_buffers(self, ranks: slice) -> dict[str, Tensor]:
+        """Stack the buffers of these processes. Theirs become views of the result."""
+        every = self.replicas.buffers[ranks]
+        joined = {name: torch.stack([each[name] for each in every]) for name in (every[0] if every else ())}
+        for row, own in enumerate(every):
+            own |= {name: buffers[row] for name, buffers in joined.items()}
+        return joined
+
+    def save(self) -> dict[str, Any]:
+        return {
+            "optimizers": [each.state_dict() for each in self.optimizers],
+            "buffers": self.replicas.buffers,
+            "left_out": [each.error_feedback for each in self.compressor.workers] if self.compressor else [],
+        }
+
+    def load(self, saved: dict[str, Any]) -> None:
+        for optimizer, state in zip(self.optimizers, saved["optimizers"], strict=True):
+            optimizer.load_state_dict(state)
+        self.replicas.buffers = saved["buffers"]
+        for worker, left_out in zip(self.compressor.workers if self.compressor else (), saved["left_out"], strict=True):
+            worker.error_feedback = left_out

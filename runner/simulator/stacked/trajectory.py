@@ -1,0 +1,81 @@
+"""A trajectory is the numbers of one training. Runs that differ only in their cluster share it."""
+
+from collections import deque
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import asdict, dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+from torch import Tensor
+
+from distsgd.runner.configuration.factories import make_span
+from distsgd.runner.runs.files import Row, write_json
+from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runs.stopping import Progress
+from distsgd.runner.settings.schema import Config
+from distsgd.runner.simulator.cache import CachedResult
+from distsgd.runner.simulator.evaluate import Evaluator
+from distsgd.runner.simulator.stacked.compression import VirtualCompressor
+from distsgd.runner.simulator.stacked.run_state import RunState
+from distsgd.runner.simulator.task import Task
+from distsgd.runner.training.saving import Weights, save_model
+
+Run = tuple[Config, Path]
+
+
+@dataclass(slots=True)
+class Outcome:
+    """What a step has given."""
+
+    losses: Tensor  # of the whole stack
+    first_row: int
+    lr: float  # of the next step
+    scores: Row | None = None
+    ending: Row | None = None  # the last step has `staleness`, and perhaps `stopped_at` and `has_blown_up`
+
+
+class Trajectory(RunState):
+    """With a `cached` result, the method still runs, but only for its trace."""
+
+    def __init__(self, runs: Sequence[Run], task: Task, rows: int, cached: CachedResult | None) -> None:
+        config = task.config
+        super().__init__(config, task.replicas, task.make_batches(), make_span(config, task.per_epoch), rows)
+        self.runs, self.task, self.cached = runs, task, cached
+        self.clients_at = task.clients_at
+        self.known_loss = cached.loss if cached else None
+        self.compressor = VirtualCompressor(task) if config.compression else None
+        self.progress, self.step, self.has_ended = Progress(), 0, False
+        self.outcomes = deque[Outcome]()  # those that are not recorded yet
+
+    @cached_property
+    def evaluator(self) -> Evaluator:
+        evaluator = Evaluator(self.task)
+        evaluator.keep = self.keep
+        return evaluator
+
+    @contextmanager
+    def evaluating(self) -> Iterator[None]:
+        """Tell the progress line, because a model that is scored in a loop may take long."""
+        files = [RunFolder(folder).evaluating_file for _, folder in self.runs]
+        for file in files:
+            write_json(file, {"step": self.step, "epoch": self.step / self.task.per_epoch})
+        yield
+        for file in files:
+            file.unlink(missing_ok=True)
+
+    def keep(self, weights: Weights) -> None:
+        """Save the final model, if that is wanted."""
+        for config, folder in self.runs:
+            if config.save_model:
+                save_model(config, folder, self.replicas.problem, self.task.dataset, weights)
+
+    def save(self) -> dict[str, Any]:
+        outcomes = [(each.losses, each.first_row, each.lr, each.scores) for each in self.outcomes]
+        return super().save() | {"progress": asdict(self.progress), "outcomes": outcomes}
+
+    def load(self, saved: dict[str, Any]) -> None:
+        super().load(saved)
+        self.progress = Progress(**saved["progress"])
+        self.outcomes.extend(Outcome(*each) for each in saved["outcomes"])
