@@ -1,10 +1,14 @@
 """Records a run: rows for the steps of each worker, a row for each evaluation, and totals."""
 
 import math
+import time
+from collections.abc import Callable
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
+import torch
 from torch import Tensor
 
 from distsgd.core.clock import TimeBreakdown
@@ -14,6 +18,7 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.stopping import Progress
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.history import History
+from distsgd.runner.training.readback import Readback
 
 COUNTERS = ("compute_s", "wait_s", "data_s", "bytes_sent")  # a row holds their increase since the previous row
 CHECKPOINTED = (
@@ -53,23 +58,37 @@ class Journal:
         if process == 0 and not goes_on:
             self.evaluations = RowWriter(RunFolder(folder).evaluations_file, flush_s=0.0, kept=kept["evaluations"])
         self.evaluating_file = RunFolder(folder).evaluating_file
+        self.losses, self.read_s = Readback(), -math.inf
+
+    def later(self, loss: Tensor | None, write: Callable[[list[float]], None]) -> None:
+        """Let a row wait for its loss until the next flush, so that the host does not wait for the device."""
+        self.losses.later(loss, write)
+        if time.monotonic() - self.read_s >= self.rows.flush_s:
+            self.flush()
+
+    def flush(self) -> None:
+        self.losses.read()
+        self.rows.flush()
+        self.read_s = time.monotonic()
 
     def state(self, step: int) -> Row:
+        self.losses.read()
         evaluations = 0 if self.evaluations is None else self.evaluations.size()
         return {"rows": self.rows.size(), "evaluations": evaluations, "step": step + 1}
 
     def evaluating(self, place: Row) -> None:
         if self.evaluations is not None:
-            self.rows.flush()
+            self.flush()
             write_json(self.evaluating_file, place)
 
     def evaluation(self, row: Row, scores: Row) -> None:
-        self.rows.flush()  # readers must see the training rows before their evaluation
+        self.flush()  # readers must see the training rows before their evaluation
         if self.evaluations is not None:
             self.evaluations.write({**row, **scores})
             self.evaluating_file.unlink(missing_ok=True)
 
     def close(self) -> None:
+        self.losses.read()
         self.rows.close()
         if self.evaluations is not None:
             self.evaluations.close()
@@ -99,6 +118,7 @@ class Recorder:
 
     def state(self) -> Row:
         """Return the state to save in a checkpoint."""
+        self.journal.losses.read()
         suspended_s = self.suspended_s + self.worker.clock.suspended_s
         own = {name: getattr(self, name) for name in CHECKPOINTED}
         return own | {"suspended_s": suspended_s, "progress": asdict(self.progress)}
@@ -155,21 +175,27 @@ class Recorder:
             self._write(draw)
 
     def _write(self, draw: int) -> None:
-        mean = None if self.worker.is_away else self.worker.loss
-        loss = None if mean is None else float(mean)
-        self._track_divergence("loss", draw, lost=loss is not None and not math.isfinite(loss))
+        loss = None if self.worker.is_away else self.worker.loss
         row: Row = {
             "clock": self.clock,
             "time_s": round(self.end_s, 6),
             "worker": self.worker.rank,
             **self._position(draw),
-            "loss": None if loss is None else finite(loss),
+            "loss": None,
             "lr": None if loss is None else self.worker.lr,
         }
         totals = self._counters()
         for counter in COUNTERS:
             row[counter] = round(totals[counter] - self.recorded[counter], 7)
         self.recorded, self.recorded_s, self.next_draw = totals, self.end_s, self._next(draw)
+        if self.clock == "virtual" and (isinstance(loss, Tensor) or self.journal.losses.waiting):
+            self.journal.later(loss if loss is None else torch.as_tensor(loss), partial(self._fill, row))
+        else:  # a real worker has just waited for its device, to read the clock
+            self._fill(row, [] if loss is None else [float(loss)])
+
+    def _fill(self, row: Row, losses: list[float]) -> None:
+        self._track_divergence("loss", row["step"], lost=not all(map(math.isfinite, losses)))
+        row["loss"] = finite(*losses) if losses else None
         self.journal.rows.write(row)
 
     def _position(self, draw: int | None) -> Row:

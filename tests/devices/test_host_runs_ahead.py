@@ -15,8 +15,10 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from distsgd.algorithms.compression import sparsification
 from distsgd.runner.data.imagenet import imagenet
+from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.simulator.events.simulation import Simulation
 from distsgd.runner.simulator.events.worker import VirtualWorker
+from distsgd.runner.simulator.run import simulate
 from distsgd.runner.training.components import assemble
 
 pytestmark = [pytest.mark.needs("stand_in"), pytest.mark.multiproc, pytest.mark.slow, pytest.mark.gate]
@@ -79,6 +81,23 @@ def test_an_optimizer_stays_on_the_gpu(machines, name):
 def test_the_gpu_draws_its_own_places_if_there_are_many(machines, typed):
     assert rehearse(machines, typed)["drawn"]
     assert not rehearse(machines, typed, few_places=10)
+
+
+def waits_of_a_run(machine, config, folder):
+    """Count how often the host waits in a whole simulated run. Its clock stands still, so it never flushes by time."""
+    folder.mkdir()
+    with mock.patch("time.monotonic", lambda: 0.0):
+        before = stand_in.counts()
+        simulate(config, folder, GPU)
+        return (stand_in.counts() - before)["syncs"]
+
+
+@pytest.mark.parametrize("method", ["dpsgd", "adpsgd"])
+def test_a_simulated_run_reads_its_losses_in_blocks(machines, tmp_path, method):
+    typed = f"algorithm={method} launcher=simulated cluster=laptop record_every=1 evaluation.every=1000"
+    few, many = (machines.run(waits_of_a_run, ["cuda"], short(typed, n), tmp_path / str(n))[0] for n in (4, 12))
+    assert few == many
+    assert len(RunFolder(tmp_path / "12").rows_file(0).read_text().splitlines()) >= 2 * 11
 
 
 def values_read(machine, config):

@@ -2,7 +2,8 @@
 
 import math
 from collections.abc import Callable, Iterator
-from pathlib import Path
+from functools import partial
+from typing import Any
 
 import numpy as np
 import torch
@@ -14,7 +15,8 @@ from distsgd.runner.runs.run import write_summary
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.simulator import cache
 from distsgd.runner.simulator.stacked.trace import Step
-from distsgd.runner.simulator.stacked.trajectory import Outcome, Trajectory
+from distsgd.runner.simulator.stacked.trajectory import Outcome, Run, Trajectory
+from distsgd.runner.training.readback import Readback
 from distsgd.runner.training.recording import SAMPLE
 from distsgd.runner.training.summary import summarise
 
@@ -92,11 +94,12 @@ class Timeline:
 
 
 class Record:
-    """The files of one run. To resume, pass what `save` has returned."""
+    """The files of one run. All runs of a stack share `losses`. To resume, pass what `save` has returned."""
 
     def __init__(
-        self, config: Config, folder: Path, trajectory: Trajectory, timeline: Timeline, saved: Row | None
+        self, run: Run, trajectory: Trajectory, timeline: Timeline, losses: Readback, saved: Row | None
     ) -> None:
+        (config, folder), self.losses = run, losses
         self.config, self.folder, self.trajectory, self.timeline = config, folder, trajectory, timeline
         saved = saved or {"rows": 0, "evaluations": 0, "lost": {}}
         self.rows = RowWriter(RunFolder(folder).rows_file(0), math.inf, saved["rows"])
@@ -108,7 +111,7 @@ class Record:
         timeline = self.timeline
         blanks = timeline.due if outcome.ending is None else timeline.due + timeline.closing()
         if blanks:
-            self._fill(blanks, outcome)
+            self.losses.later(outcome.losses, partial(self._fill, blanks, outcome, timeline.step))
         if outcome.scores is not None:
             scores = self.evaluation(outcome.scores)
             if outcome.ending is not None:
@@ -118,28 +121,28 @@ class Record:
         """Record the scores at the timeline's current step. Return them with the bytes that were sent until then."""
         time_s, _, sent, _ = self.timeline.end.T
         scores = scores | {"bytes_sent": round(self.config.gpus_per_worker * sent.sum() / len(sent))}
-        self._track("iterate", has_diverged(scores))
+        self._track("iterate", has_diverged(scores), self.timeline.step)
         place = self.timeline.position() | {"time_s": round(float(time_s.max()), 6), "clock": "virtual"}
         self.evaluations.write(place | scores)
         return scores
 
-    def _fill(self, blanks: list[Blank], outcome: Outcome) -> None:
-        losses = outcome.losses[outcome.first_row : outcome.first_row + self.config.workers].tolist()
+    def _fill(self, blanks: list[Blank], outcome: Outcome, step: int, of_stack: list[float]) -> None:
+        losses: list[Any] = of_stack[outcome.first_row : outcome.first_row + self.config.workers]
         if self.lost or not math.isfinite(sum(losses)):
             for rank, _, _ in blanks:
-                self._track(rank, not math.isfinite(losses[rank]))
+                self._track(rank, not math.isfinite(losses[rank]), step)
             losses = [loss if math.isfinite(loss) else "null" for loss in losses]
         lr = f', "lr": {outcome.lr}'
         self.rows.write_lines("".join([f"{before}{losses[rank]}{lr}{after}" for rank, before, after in blanks]))
 
-    def _track(self, what: int | str, is_lost: bool) -> None:
+    def _track(self, what: int | str, is_lost: bool, step: int) -> None:
         if is_lost:
-            self.lost.setdefault(what, self.timeline.step)
+            self.lost.setdefault(what, step)
         else:
             self.lost.pop(what, None)
 
     def _finish(self, scores: Row, ending: Row) -> None:
-        self._track("growth", bool(ending.get("has_blown_up")))
+        self._track("growth", bool(ending.get("has_blown_up")), self.timeline.step)
         self.close()
         totals = self.timeline.totals(np.array(min(self.lost.values(), default=math.inf)))
         final = scores | {key: ending[key] for key in ("stopped_at",) if key in ending}
@@ -153,8 +156,10 @@ class Record:
 
     def save(self) -> Row:
         """Write all that is pending. Readers must see the rows of a step before its evaluation."""
+        self.losses.read()
         return {"rows": self.rows.size(), "evaluations": self.evaluations.size(), "lost": self.lost}
 
     def close(self) -> None:
+        self.losses.read()
         self.rows.close()
         self.evaluations.close()

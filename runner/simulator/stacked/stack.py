@@ -17,6 +17,7 @@ from distsgd.runner.simulator.stacked.training import Training
 from distsgd.runner.simulator.stacked.trajectory import Trajectory
 from distsgd.runner.training.by_time import Timer
 from distsgd.runner.training.checkpointing import failure_logged
+from distsgd.runner.training.readback import Readback
 
 FLUSH_S = 0.25  # others can follow a run with this delay
 
@@ -27,6 +28,7 @@ def train_stack(trajectories: Sequence[Trajectory], model: Any) -> None:
     newest = checkpoints.newest(folder)
     saved = checkpoints.load(folder, newest["step"], 0, task.replicas.problem.device) if newest else {}
     training, timelines = Training(trajectories, model, saved), dict[str, Timeline]()
+    losses = Readback()
     with ExitStack() as files:
 
         def timeline_of(config: Config) -> Timeline:
@@ -37,7 +39,7 @@ def train_stack(trajectories: Sequence[Trajectory], model: Any) -> None:
             return timelines[key]
 
         def record_of(trajectory: Trajectory, config: Config, folder: Any) -> Record:
-            record = Record(config, folder, trajectory, timeline_of(config), saved.get("record"))
+            record = Record((config, folder), trajectory, timeline_of(config), losses, saved.get("record"))
             return files.enter_context(closing(record))
 
         records = {trajectory: [record_of(trajectory, *run) for run in trajectory.runs] for trajectory in trajectories}
@@ -68,9 +70,9 @@ def _record(training: Training, records: dict[Trajectory, list[Record]], timer: 
                 for record in records.pop(trajectory):
                     shutil.rmtree(record.folder / "checkpoints", ignore_errors=True)
         if time.monotonic() - flushed_s >= FLUSH_S:
-            flushed_s = time.monotonic()
             for record in (record for own in records.values() for record in own):
                 record.save()
+            flushed_s = time.monotonic()  # afterwards, because the host has waited for the device
         if timer.is_due and not training.worker.steps.ahead:
             for trajectory, own in records.items():
                 _save_checkpoint(training, trajectory, own)

@@ -1,0 +1,30 @@
+"""Reads small tensors from a device in blocks, so that the host need not wait for the device in each step."""
+
+from collections.abc import Callable
+from itertools import accumulate, pairwise
+
+import torch
+from torch import Tensor
+
+Use = Callable[[list[float]], None]
+
+
+class Readback:
+    """A queue of tensors whose numbers are wanted later. Nobody may overwrite them until they are read."""
+
+    def __init__(self) -> None:
+        self.waiting: list[tuple[Tensor | None, Use]] = []
+
+    def later(self, x: Tensor | None, use: Use) -> None:
+        """Let `read` call `use` with the numbers of x, or with none. Calls keep their order."""
+        self.waiting.append((x, use))
+
+    def read(self) -> None:
+        """Fetch all that is waiting, in one transfer."""
+        waiting, self.waiting = self.waiting, []
+        distinct = {id(x): x.reshape(-1) for x, _ in waiting if x is not None}
+        flat = torch.cat([*distinct.values()]).tolist() if distinct else []
+        cuts = pairwise(accumulate(map(len, distinct.values()), initial=0))
+        numbers = {key: flat[start:end] for key, (start, end) in zip(distinct, cuts, strict=True)}
+        for x, use in waiting:
+            use([] if x is None else numbers[id(x)])
