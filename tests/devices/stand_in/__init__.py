@@ -10,18 +10,22 @@ It needs g++ (15 s, once). It uses private parts of torch, so it needs the CUDA 
 Works: autograd with its device threads, autocast, GradScaler, fused and foreach optimizers, generators, pinned memory,
 events, DLPack, torch.save, DDP, FSDP2, Trainer, Accelerate, Lightning, and "nccl" groups, which gloo carries.
 
+A `CUDAGraph` records the kernels between `capture_begin` and `capture_end`, with their addresses, scalars and generator
+states. The capture changes no tensor and no generator, and what it allocates holds NaN until the first replay.
+
 Fails as a GPU does:
 - tensors or generators of different devices in one operation, `.numpy()`, and reading `data_ptr()` from the host;
 - a non-blocking copy to the host has wrong values until the next sync, and one from pinned memory that changes raises;
 - a CPU tensor in a pure NCCL group, a GPU tensor in gloo's send, the wrong GPU in a group; NCCL ignores tags;
+- in a capture: a host sync, a copy with unpinned memory, and `manual_seed`; in a replay: memory that has been freed;
 - on "mps": float64, and all collectives.
 
 Counts: `counts()` has launches, host syncs, copied bytes, and live and peak memory. `sync_places` names the lines.
-A launch is one operator, so a foreach call or a QR counts once. `modelled_ns` assumes 6 us or 1.3 TB/s for each.
+A launch is one operator, so a foreach call, a QR or a replay counts once. `modelled_ns` assumes 6 us or 1.3 TB/s each.
 
 Does not show: a GPU's rounding or speed, races between streams, alignment faults, NCCL's own setup, hangs and
-watchdog, the caching allocator, the ban on fork, or operators that MPS lacks. There is no cuDNN, no flash attention,
-no CUDA graph and no extension such as bitsandbytes. torch.compile is switched off.
+watchdog, the caching allocator and the graphs' pools, the ban on fork, or operators that MPS lacks. There is no cuDNN,
+no flash attention and no extension such as bitsandbytes. torch.compile is switched off.
 On "mps", views of parameters fail in inference mode. What still asks the driver fails
 with "CUDA driver version is insufficient", which is always a gap in this package.
 """

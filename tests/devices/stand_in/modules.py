@@ -5,6 +5,7 @@ import time
 import warnings
 from types import SimpleNamespace
 
+from stand_in import graphs
 from stand_in.native import counts, library, set_counter
 
 KEPT = []  # torch takes kernels back when their `Library` is collected
@@ -16,9 +17,14 @@ def add_python_kernels(torch, key):
             mask = torch.zeros_like(mask, dtype=q.dtype).masked_fill(~mask, -torch.inf)
         return torch._scaled_dot_product_attention_math(q, k, v, mask, dropout, is_causal, **options)[0]
 
+    def dropout(x, p, train):  # the host's kernel would draw from the host's generator
+        mask = torch.empty_like(x, dtype=torch.bool).bernoulli_(1 - p)
+        return x * mask * (1 / (1 - p)), mask
+
     KEPT.append(kernels := torch.library.Library("aten", "IMPL"))
     with warnings.catch_warnings(action="ignore"):
         for name, kernel in {
+            "native_dropout": dropout,
             "set_": lambda x: x.set_(x.new_empty(0)),
             "set_.source_Storage": lambda x, storage: x.set_(storage, 0, [storage.nbytes() // x.itemsize], [1]),
             "set_.source_Tensor": lambda x, y: x.set_(y.untyped_storage(), y.storage_offset(), y.shape, y.stride()),
@@ -97,7 +103,8 @@ def replace_device_module(torch, kind, count):
     vars(cuda).update(_initialized=True, _exchange_device=set_device, _maybe_exchange_device=set_device)
     vars(cuda).update(device_count=lambda: count, _get_device_properties=lambda _: about, Event=Event, Stream=Stream)
     vars(cuda).update(current_stream=Stream, default_stream=Stream, set_stream=lambda _: None)
-    cuda.graphs._cuda_isCurrentStreamCapturing = lambda: False
+    cuda.graphs._cuda_isCurrentStreamCapturing = graphs.is_capturing
+    vars(cuda).update(CUDAGraph=graphs.CUDAGraph, graph_pool_handle=object)
     cuda.memory_allocated = cuda.memory_reserved = lambda *_: counts()["live"]
     cuda.max_memory_allocated = cuda.max_memory_reserved = lambda *_: counts()["peak"]
     cuda.mem_get_info = lambda *_: (counts()["capacity"] - counts()["live"], counts()["capacity"])
