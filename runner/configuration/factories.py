@@ -51,17 +51,23 @@ def make_sampler(config: Config, dataset: Dataset) -> Sampler:
 
 def make_task(config: Config, device: torch.device, rank: int = 0) -> tuple[Dataset, Problem]:
     """Return the data of a process, still on the CPU, and the problem on its device."""
+    from distsgd.runner.configuration.data_fingerprint import load_checked
+    from distsgd.runner.problems.quadratics import Quadratics
+
+    dataset = Quadratics(config) if config.is_analytic else load_checked(config, rank)
+    return dataset, problem_on(dataset, config, device)
+
+
+def problem_on(dataset: Dataset, config: Config, device: torch.device) -> Problem:
+    """Return a new instance of the problem, with its own model and loss."""
     import torch
 
-    from distsgd.runner.configuration.data_fingerprint import load_checked
     from distsgd.runner.problems.problem import make_problem
     from distsgd.runner.problems.quadratics import LeastSquares, Quadratics
 
-    if config.is_analytic:
-        quadratics = Quadratics(config)
-        return quadratics, LeastSquares(quadratics, device=device, dtype=getattr(torch, config.problem.dtype))
-    dataset = load_checked(config, rank)
-    return dataset, make_problem(config, make_model(config, dataset), device)
+    if isinstance(dataset, Quadratics):
+        return LeastSquares(dataset, device=device, dtype=getattr(torch, config.problem.dtype))
+    return make_problem(config, make_model(config, dataset), device)
 
 
 def make_algorithm(config: Config) -> Algorithm:

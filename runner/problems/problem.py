@@ -141,6 +141,11 @@ class Problem:
         parameters = (p.detach() for p in self._remake().parameters() if p.requires_grad)
         return self.flatten(parameters).to(self.device, self.dtype)
 
+    def shares_layers_with(self, other: Problem) -> bool:
+        """Return whether the models have common parts, as when their function returns a global variable."""
+        ours, theirs = ({*each.model.modules(), *each.parameters} for each in (self, other))
+        return not ours.isdisjoint(theirs)
+
     def start_of(self, worker: int) -> Tensor:
         """Return the point at which a worker begins."""
         return self.x0

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from contextlib import closing
+from functools import partial
 
 import torch
 
 from distsgd.core.resources import cores
-from distsgd.runner.configuration.factories import make_model, make_sampler, make_task
+from distsgd.runner.configuration.factories import make_sampler, make_task, problem_on
 from distsgd.runner.data.clients import Shards
 from distsgd.runner.data.dataset import Batches, Dataset
 from distsgd.runner.data.sampling import Sampler
 from distsgd.runner.problems.own_loss import size
 from distsgd.runner.problems.precision import dataset_on
-from distsgd.runner.problems.problem import make_problem
 from distsgd.runner.problems.quadratics import StackedSquares
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.simulator.gradients.layers.model import StackedModel, stacked_model
@@ -33,7 +33,7 @@ class Task:
             self.dataset = dataset_on(self._on_host, config, device, problem.dtype)
         else:
             self._on_host, self.dataset = like._on_host, like.dataset
-            problem = make_problem(config, make_model(config, self._on_host), device)
+            problem = problem_on(self._on_host, config, device)
         self._samplers: dict[int, Sampler] = {} if like is None else like._samplers
         self._models: dict[int, Stacked] = {} if like is None else like._models
         if config.seed not in self._samplers:
@@ -42,7 +42,8 @@ class Task:
         self.clients_at = Shards(self.sampler, config.workers, len(self._on_host.train_labels))
         self.per_epoch = self.sampler.iterations_per_epoch
         threads = 1 if device.type == "cuda" else config.launcher.threads or cores()
-        self.replicas = Replicas(problem, config.ranks, threads, config.threads_per_worker)
+        build = partial(problem_on, self._on_host, config, device)
+        self.replicas = Replicas(problem, build, config.ranks, threads, config.threads_per_worker)
 
     def make_batches(self) -> list[Batches]:
         """Return the training mini-batches of each rank."""

@@ -14,6 +14,7 @@ from distsgd.core.member import Buffers
 from distsgd.core.torch_shortcuts import get_buffer, set_buffer
 from distsgd.runner.data.dataset import Batch
 from distsgd.runner.problems.problem import Problem, copied
+from distsgd.runner.problems.randomness import seeded_torch
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
@@ -22,15 +23,18 @@ Result = TypeVar("Result")
 class Replicas:
     """One copy of the problem per thread, and one set of buffers (BatchNorm statistics) per rank.
 
+    `build` makes a thread's copy as a real process makes its own, because `deepcopy` would lose hooks and closures.
     `threads_per_worker` affects rounding. Torch sets it per thread, so the pool's threads and the caller all get it.
     """
 
-    def __init__(self, problem: Problem, ranks: int, threads: int, threads_per_worker: int) -> None:
-        self.problem, self.threads = problem, threads
+    def __init__(
+        self, problem: Problem, build: Callable[[], Problem], ranks: int, threads: int, threads_per_worker: int
+    ) -> None:
+        self.problem, self.build, self.threads = problem, build, threads
         initial = dict(problem.model.named_buffers())
         self.buffers: list[Buffers] = [copied(initial) for _ in range(ranks)] if initial else []
         torch.set_num_threads(threads_per_worker)
-        self._lock, self._local = threading.Lock(), threading.local()
+        self._local = threading.local()
         self.pool = ThreadPoolExecutor(threads, "gradients", torch.set_num_threads, (threads_per_worker,))
 
     def map(self, function: Callable[[Item], Result], items: Sequence[Item]) -> list[Result]:
@@ -39,11 +43,16 @@ class Replicas:
             return [function(item) for item in items]
         return list(self.pool.map(function, items))
 
+    def another(self) -> Problem:
+        """Return a new copy of the problem, which shares no layer with the others."""
+        with seeded_torch(0, "replica", device=self.problem.device), torch.enable_grad():  # one thread at a time
+            built = self.build()
+            return copy.deepcopy(built) if built.shares_layers_with(self.problem) else built
+
     def holding(self, buffers: Buffers) -> Problem:
         """Return the calling thread's copy of the problem, with these tensors as its buffers."""
         if not hasattr(self._local, "problem"):
-            with self._lock:
-                self._local.problem = own = copy.deepcopy(self.problem)
+            self._local.problem = own = self.another()
             modules = dict(own.model.named_modules())
             paths = {name: name.rpartition(".") for name, _ in own.model.named_buffers()}
             self._local.places = [(name, modules[path], leaf) for name, (path, _, leaf) in paths.items()]

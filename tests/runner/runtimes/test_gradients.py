@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import copy
 import json
-from functools import cache
+from functools import cache, partial
 
 import pytest
 import torch
@@ -92,7 +93,7 @@ def replicas(request):
     made = []
 
     def make(problem: Problem) -> Replicas:
-        made.append(Replicas(problem, RANKS, request.param, 1))
+        made.append(Replicas(problem, partial(copy.deepcopy, problem), RANKS, request.param, 1))
         return made[-1]
 
     yield make
