@@ -65,7 +65,8 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "simulator.events": "machine runs cluster configuration runtimes training simulator.gradients simulator",
     "simulator.stacked": "data runs cluster configuration runtimes training simulator.gradients.layers "
     "simulator.gradients simulator simulator.events",
-    "simulator.run": "runs cluster configuration simulator simulator.events simulator.stacked",
+    "simulator.select": "training simulator.gradients simulator simulator.stacked",
+    "simulator.run": "runs cluster configuration simulator simulator.events simulator.stacked simulator.select",
     "launchers": "request plan machine data runs emulation configuration runtimes.real training simulator.run",
     "studies": "request plan runs configuration report",
     "tuning": "request plan runs configuration",
@@ -75,7 +76,7 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "commands": "request plan machine data runs cluster emulation configuration launchers report studies claims "
     "planning racing tuning",
 }
-SINGLE_FILES = {"simulator.run"}
+SINGLE_FILES = {"simulator.select", "simulator.run"}
 BASE = {"", "settings", "problems"}
 COMMANDS = {"main", "experiments"}
 """These top-level modules may import every package."""

@@ -28,8 +28,10 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.tracking import tracked
 from distsgd.runner.settings.identity import VIRTUAL_GROUPS
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.simulator import cache
+from distsgd.runner.simulator import cache, memory
 from distsgd.runner.simulator.events.run import simulate_events
+from distsgd.runner.simulator.select import vectors_of
+from distsgd.runner.simulator.stacked.rows import NotStackableError
 from distsgd.runner.simulator.stacked.stack import train_stack
 from distsgd.runner.simulator.stacked.trajectory import Run, Trajectory
 from distsgd.runner.simulator.stacked.worker import DifferentRunsError, rate_of, seed_of
@@ -37,8 +39,6 @@ from distsgd.runner.simulator.task import Task
 
 T = TypeVar("T")
 MOST_RUNS = 128  # of one process, which has two open files for each
-STACK_BYTES = 2**24  # of all iterates of a stack with several runs. A larger one would only overflow the caches
-LARGEST_BYTES = 2**29  # of one run's iterates. A method's temporary vectors are matrices of this size
 BRANCHES = re.compile(r"data-dependent control flow|calling \.item\(\)")  # as vmap says it
 MAY_DIFFER = ("seed", "split_fingerprint", "typed", "choices", *VIRTUAL_GROUPS)
 
@@ -85,8 +85,6 @@ def _may_stack(config: Config) -> bool:
 
 
 def _why_events(task: Task) -> str | None:
-    if task.config.workers * task.replicas.problem.nbytes > LARGEST_BYTES:
-        return f"the workers' models take more than {LARGEST_BYTES >> 20} MiB"
     return "the method's file uses random or numpy.random" if code_fingerprint.method_draws(task.config) else None
 
 
@@ -132,9 +130,20 @@ def simulate_together(runs: Sequence[Run], device: torch.device) -> None:
             _by_events(run, first, device)
 
 
+def _most_runs(task: Task, device: torch.device) -> int:
+    config, nbytes = task.config, task.replicas.problem.nbytes
+    if device.type == "cpu" and not task.stacked_model:
+        return 1
+    try:
+        run_bytes = math.ceil((12 * config.workers if config.code else vectors_of(task)) * nbytes)
+    except NotStackableError:
+        return 1
+    return memory.runs_per_stack(config, nbytes, run_bytes, memory.free_on(device))
+
+
 def _train_all(runs: Sequence[Run], first: Task, device: torch.device) -> None:
     """`first` has the data and the stacked model for all. A run with a checkpoint resumes alone."""
-    most = max(1, STACK_BYTES // (first.config.workers * first.replicas.problem.nbytes)) if first.stacked_model else 1
+    most = _most_runs(first, device) if runs[1:] else 1
     new = [run for run in runs if not checkpoints.newest(run[1])]
     for run in runs:
         if run not in new:

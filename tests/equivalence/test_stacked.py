@@ -307,7 +307,7 @@ def test_runs_that_differ_in_their_cluster_are_trained_once(tmp_path, monkeypatc
         [6],
     ]
     fast, slow, *_ = (summary for summary, _, _ in make(tmp_path, lines))
-    assert sizes == [3]
+    assert sizes == [1, 3]  # the first is a rehearsal
     assert (fast["loss_mean_model"], fast["training_time_s"] < slow["training_time_s"]) == (
         slow["loss_mean_model"],
         True,

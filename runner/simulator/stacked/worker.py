@@ -20,6 +20,7 @@ from distsgd.core.torch_shortcuts import version
 from distsgd.core.vectors import refuse_changed
 from distsgd.runner.runtimes.metrics import GRADIENT_NORM, Values, checked
 from distsgd.runner.settings.schema import Config
+from distsgd.runner.simulator.memory import most_message_bytes
 from distsgd.runner.simulator.stacked.chunks import Measured, Model
 from distsgd.runner.simulator.stacked.mixing import Gossip
 from distsgd.runner.simulator.stacked.rows import NotStackableError, matrices, on_matrices, vectors
@@ -28,7 +29,6 @@ from distsgd.runner.simulator.stacked.steps import Deferred, Steps
 from distsgd.runner.simulator.stacked.trace import Trace, layout_of
 
 S = TypeVar("S")
-MOST_MESSAGE_BYTES = 2**27
 
 
 def rate_of(config: Config) -> object:
@@ -322,7 +322,7 @@ class StackedWorker:
 
     @on_matrices
     def all_gather(self, payload: tuple[Tensor, ...]) -> Started:
-        _check_size(sum(x.nbytes for x in payload) * self.size)
+        _check_size(sum(x.nbytes for x in payload) * self.size, self._like.device)
         every = [x.unflatten(0, (-1, self.size)).repeat_interleave(self.size, 0) for x in payload]
         return self._start(("all_gather", tuple(map(layout_of, payload))), "value", every)
 
@@ -406,14 +406,14 @@ class StackedWorker:
         columns = [
             [part * torch.ones_like(gossip.own) if type(part) is float else part for part in one] for one in every
         ]
-        _check_size(sum(part.nbytes for one in columns for part in one) * 2)
+        _check_size(sum(part.nbytes for one in columns for part in one) * 2, self._like.device)
         received = [*zip(*(gossip.swapped([*parts]) for parts in zip(*columns, strict=True)), strict=True)]
         layouts = tuple(layout_of(part) if part.dim() > 1 else 0.0 for part in columns[0])
         return self._start(("swap", layouts, number), "value", received)
 
 
-def _check_size(nbytes: int) -> None:
-    if nbytes > MOST_MESSAGE_BYTES:
+def _check_size(nbytes: int, device: torch.device) -> None:
+    if nbytes > most_message_bytes(device):
         raise NotStackableError(f"the messages of all workers would take {nbytes >> 20} MiB at once")
 
 
