@@ -143,8 +143,8 @@ def _most_runs(task: Task, device: torch.device) -> int:
 
 def _train_all(runs: Sequence[Run], first: Task, device: torch.device) -> None:
     """`first` has the data and the stacked model for all. A run with a checkpoint resumes alone."""
-    most = _most_runs(first, device) if runs[1:] else 1
     new = [run for run in runs if not checkpoints.newest(run[1])]
+    most = _most_runs(first, device) if new[1:] else 1
     for run in runs:
         if run not in new:
             _train([[run]], first, device, {})
