@@ -117,8 +117,8 @@ class _Simulated(Rules):
         problem, remedy = "the simulator saves only by time", "leave it out, or set checkpoint_every_s"
         require(config.checkpoint_every is None, "checkpoint_every", config.checkpoint_every, problem, remedy)
         is_asked = "checkpoint_every_s" in config.typed and config.checkpoint_every_s is not None
-        if is_asked and (config.timing_only or not config.problem.batched):
-            problem = "only the simulator's stacked engine has checkpoints, and running again gives the same result"
+        if is_asked and config.timing_only:
+            problem = "problem=none has no checkpoints, and running again gives the same result"
             raise ConfigError("checkpoint_every_s", config.checkpoint_every_s, problem, "leave it out")
 
     def resolve_device(self, config: Config) -> None:

@@ -29,6 +29,7 @@ from distsgd.runner.runs.tracking import tracked
 from distsgd.runner.settings.identity import VIRTUAL_GROUPS
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.simulator import cache, memory
+from distsgd.runner.simulator.events.resuming import ReplayError, has_checkpoint
 from distsgd.runner.simulator.events.run import simulate_events
 from distsgd.runner.simulator.select import vectors_of
 from distsgd.runner.simulator.stacked.rows import NotStackableError
@@ -146,7 +147,9 @@ def _train_all(runs: Sequence[Run], first: Task, device: torch.device) -> None:
     new = [run for run in runs if not checkpoints.newest(run[1])]
     most = _most_runs(first, device) if new[1:] else 1
     for run in runs:
-        if run not in new:
+        if has_checkpoint(run[1]):
+            _by_events(run, first, device)
+        elif run not in new:
             _train([[run]], first, device, {})
     known = {run[1]: cached for run in new if (cached := cache.find(*run, "stacked"))}
     for alike in _grouped(new, lambda run: run[1] in known):
@@ -195,5 +198,12 @@ def _train_tasks(stack: list[list[Run]], tasks: list[Task], known: Mapping[Path,
 def _by_events(run: Run, like: Task | None, device: torch.device) -> None:
     config, folder = run
     seed_generators(config.seed, "global generators", 0)
-    simulate_events(config, folder, like and Task(config, device, like))
-    shutil.rmtree(folder / "checkpoints", ignore_errors=True)  # of the stacked engine
+    try:
+        simulate_events(config, folder, like and Task(config, device, like))
+        problem = None
+    except ReplayError as error:
+        problem = str(error)
+    shutil.rmtree(folder / "checkpoints", ignore_errors=True)
+    if problem is not None:
+        print(f"distsgd: this run starts again, because it cannot go on from its checkpoint ({problem})")
+        _by_events(run, like, device)

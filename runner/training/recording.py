@@ -59,6 +59,7 @@ class Journal:
             self.evaluations = RowWriter(RunFolder(folder).evaluations_file, flush_s=0.0, kept=kept["evaluations"])
         self.evaluating_file = RunFolder(folder).evaluating_file
         self.losses, self.read_s = Readback(), -math.inf
+        self.is_muted = False  # a simulation replays what is in the files already
 
     def later(self, loss: Tensor | None, write: Callable[[list[float]], None]) -> None:
         """Let a row wait for its loss until the next flush, so that the host does not wait for the device."""
@@ -188,6 +189,8 @@ class Recorder:
         for counter in COUNTERS:
             row[counter] = round(totals[counter] - self.recorded[counter], 7)
         self.recorded, self.recorded_s, self.next_draw = totals, self.end_s, self._next(draw)
+        if self.journal.is_muted:
+            return
         if self.clock == "virtual" and (isinstance(loss, Tensor) or self.journal.losses.waiting):
             self.journal.later(loss if loss is None else torch.as_tensor(loss), partial(self._fill, row))
         else:  # a real worker has just waited for its device, to read the clock

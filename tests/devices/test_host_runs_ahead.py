@@ -86,7 +86,7 @@ def test_the_gpu_draws_its_own_places_if_there_are_many(machines, typed):
 def waits_of_a_run(machine, config, folder):
     """Count how often the host waits in a whole simulated run. Its clock stands still, so it never flushes by time."""
     folder.mkdir()
-    with mock.patch("time.monotonic", lambda: 0.0):
+    with mock.patch("time.monotonic", return_value=0.0):
         before = stand_in.counts()
         simulate(config, folder, GPU)
         return (stand_in.counts() - before)["syncs"]

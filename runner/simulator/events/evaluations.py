@@ -104,6 +104,8 @@ class EvaluatedRun:
             self._record(scores)
 
     def _scores(self, snapshots: Snapshots, last: bool = False) -> Row:
+        if self.recorders[0].journal.is_muted:
+            return {}
         self.recorders[0].evaluating(self.next_step)
         served = own_values.averaged(server.recorded for server in self.cluster.servers)
         return self.evaluate(snapshots, list(self.shards.values()), last) | served

@@ -1,6 +1,6 @@
 """A whole run on the event engine. It writes the same files as a run on real processes."""
 
-from contextlib import closing
+from contextlib import closing, nullcontext
 from functools import partial
 from pathlib import Path
 
@@ -13,7 +13,7 @@ from distsgd.runner.runs.run import write_summary
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.simulator import cache
 from distsgd.runner.simulator.evaluate import Evaluator
-from distsgd.runner.simulator.events import repetition
+from distsgd.runner.simulator.events import repetition, resuming
 from distsgd.runner.simulator.events.evaluations import EvaluatedRun
 from distsgd.runner.simulator.events.simulation import Simulation
 from distsgd.runner.simulator.gradients.sources import Batched
@@ -39,7 +39,8 @@ def _write_simulated(config: Config, folder: Path, simulation: Simulation) -> No
     batched = None if cached or not replicas else _batched(simulation.task)
     if source := cached or batched:
         simulation.learn_from(source)
-    with closing(simulation), closing(Journal(folder, 0)) as journal:
+    saved = resuming.load(folder) if replicas and not cached else None
+    with closing(simulation), closing(Journal(folder, 0, saved and saved["journal"])) as journal:
         recorders = [Recorder(journal, config, worker, simulation.per_epoch, "virtual") for worker in workers]
         if replicas is None:
             simulation.run(lambda worker, _: recorders[worker.rank].step())
@@ -48,7 +49,9 @@ def _write_simulated(config: Config, folder: Path, simulation: Simulation) -> No
             evaluator = cached or Evaluator(simulation.task)
             if config.save_model and isinstance(evaluator, Evaluator):
                 evaluator.keep = partial(save_model, config, folder, replicas.problem, simulation.task.dataset)
-            final = EvaluatedRun(simulation, evaluator.evaluate, recorders).run()
+            run = EvaluatedRun(simulation, evaluator.evaluate, recorders)
+            with nullcontext() if cached else resuming.Checkpoints(run, folder, saved).watching():
+                final = run.run()
             final["batch_norm"] = config.batch_norm if replicas.buffers else None
             final["engine"] = "events"
         for recorder in recorders:

@@ -84,6 +84,7 @@ class Simulation:
         draws = configs.iterations(config, self.per_epoch) if steps is None else steps
         self.queue = LocalBatchQueue(draws * self.size) if config.shares_work else None
         self.hold_at: int | None = None  # workers pause at this step
+        self.before_event: Callable[[], bool] = lambda: True  # a hook for `resuming`; it returns whether to go on
         ranks = range(self.size + config.servers)
         starts: list[Any] = [STAND_IN if problem is None else problem.start_of(rank) for rank in ranks]
         layout = everyone, make.workers_per_node(config), config.servers, graph
@@ -117,7 +118,7 @@ class Simulation:
         """Advance the clock to the end, or until all workers have paused at `hold_at` and no message is in flight."""
         cluster = self.cluster
         with seldom_collecting():
-            cluster.engine.run()
+            cluster.engine.run(self.before_event)
         if cluster.engine.held:  # a message that nobody awaits yet has no event, so skip ahead to its arrival
             gathered_s = [worker.gathered_s for worker in cluster.workers]
             cluster.engine.now = max(cluster.engine.now, cluster.network.quiet_s, *gathered_s)

@@ -56,6 +56,7 @@ class Cluster(Hardware):
         self.collectives: Collectives = {}
         self.pipelines: dict[Hashable, Pipeline] = {}
         self.on_collective: Callable[[Collective], None] = lambda _: None  # a hook for `failure_injection`
+        self.read_loss: Callable[[Tensor], float] = float  # a hook for `resuming`
 
     def set_members(self, workers: list[VirtualWorker], servers: list[VirtualWorker]) -> None:
         self.workers, self.servers, self.members = workers, servers, workers + servers
@@ -138,7 +139,7 @@ class VirtualWorker(WithMetrics):
     @property
     def last_loss(self) -> float:
         self.cluster.was_watched = True
-        return float(self.loss) if self.loss is not None else 0.0
+        return 0.0 if (loss := self.loss) is None else self.cluster.read_loss(loss)
 
     @property
     def compute_s(self) -> float:

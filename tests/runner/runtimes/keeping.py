@@ -1,0 +1,50 @@
+"""Methods that keep their state in unusual places, or let values decide what they do."""
+
+import random
+from dataclasses import dataclass
+
+import numpy as np
+import torch
+
+from distsgd import Stepwise
+
+MEANS = {}  # the mean gradient of each rank
+
+
+@dataclass
+class Everywhere:
+    """It has state in a local variable, a view, an attribute, a global, and the generators."""
+
+    topology = "none"
+    synchronous = True
+
+    async def run(self, worker):
+        x, own = worker.initial(), np.random.default_rng(worker.rank)
+        head, self.last, MEANS[worker.rank] = x[:10], torch.zeros_like(x), torch.zeros_like(x)
+        while await worker.has_work():
+            g = await worker.gradient(x)
+            MEANS[worker.rank] = (MEANS[worker.rank] + g + self.last) / 3
+            self.last = g * (own.random() + random.random() + np.random.rand() + torch.rand(())) / 4
+            x.copy_(worker.descend(x, MEANS[worker.rank]))
+            head.copy_(await worker.all_reduce(head, worker.everyone))
+            yield x
+
+
+@dataclass
+class Adaptive(Stepwise):
+    """It keeps a number that it has read from its gradient."""
+
+    async def step(self, worker, s):
+        g = await worker.gradient(s.x)
+        s.longest = max(getattr(s, "longest", 0.0), float(g.norm()))
+        s.x = worker.descend(s.x, g / s.longest)
+
+
+@dataclass
+class Picky(Stepwise):
+    """It fails with gradients that are made up."""
+
+    async def step(self, worker, s):
+        g = await worker.gradient(s.x)
+        assert g.abs().max() > 0.01
+        s.x = worker.descend(s.x, g)
