@@ -144,10 +144,7 @@ class Encoding(Compression):
 
     async def mean_into(self, worker: Worker, x: Sliced, out: Sliced, group: Group, memory: Memory, room: Room) -> None:
         ranks, count = group.ranks, len(group.ranks)
-        length = self._row_length(len(x), count)
-        if "vectors" in memory and memory["vectors"].shape != (count, length):  # the group had another size
-            memory["vectors"] = in_blocks(memory["vectors"].flatten()[: len(x)], count * length).view(count, length)
-            self.regroup(memory)
+        length = self.fit(memory, len(x), count)
         first, second = Coder(self, worker, x, count, length), Coder(self, worker, x, 1, length)
         for coder, name in ((first, "vectors"), (second, "means")) if self.feedback else ():
             memory[name] = coder.feed_back(memory.get(name), length, room)
@@ -185,6 +182,15 @@ class Encoding(Compression):
             length = self._row_length(len(out), count := len(means[0]))
             coder, rows = Coder(self, worker, out, count, length), Rows.of(out, count, length)
             CodedPhases(rows, rows, coder, coder).take(columns, means)
+
+    def fit(self, memory: Memory, values: int, count: int) -> int:
+        """Return the length of each of a vector's `count` slices, and cut the error feedback into such slices."""
+        length = self._row_length(values, count)
+        if "vectors" in memory and memory["vectors"].shape[-2:] != (count, length):  # the group had another size
+            unsent = memory["vectors"].flatten(-2)[..., :values]
+            memory["vectors"] = in_blocks(unsent, count * length).unflatten(-1, (count, length))
+            self.regroup(memory)
+        return length
 
     def _row_length(self, values: int, count: int) -> int:
         block = self.block if values > 32 * count * self.block else 1  # padding would inflate a short vector

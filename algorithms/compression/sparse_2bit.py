@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import copy
 import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from random import Random
@@ -20,7 +20,7 @@ from random import Random
 import torch
 from torch import Tensor
 
-from distsgd.algorithms.compression.coder import Coder
+from distsgd.algorithms.compression.coder import Coder, Reader
 from distsgd.algorithms.compression.encoding import Encoding, Memory, in_blocks
 from distsgd.algorithms.compression.number_types import as_real, in_type_of, widened
 from distsgd.algorithms.compression.pieces import Kept, Room, Sliced, staged
@@ -31,6 +31,8 @@ from distsgd.errors import require
 PLACE, IS_LARGE, IS_NEGATIVE = 63, 64, 128  # the bits of a code
 CODES, SIZE_BYTES = 128, 4  # so many codes share a small and a large magnitude, each in bfloat16
 GPU_PIECES = 11.5  # each takes about 150 kernels. The last is short, because padding it doubles its memory
+Messages = Sequence[Sequence[Tensor]]  # one of each member, with one row
+Gather = Callable[[Sequence[Tensor]], Awaitable[Messages]]
 Merged = Callable[[slice, Sent, Tensor], None]  # sees the messages and the mean of each piece
 
 
@@ -109,10 +111,22 @@ class Sparse2Bit(Encoding):
         return await super().mean(worker, x, group, memory)
 
     async def mean_into(self, worker: Worker, x: Sliced, out: Sliced, group: Group, memory: Memory, room: Room) -> None:
-        coder, whole = Coder(self, worker, x, 1, pieces=GPU_PIECES), slice(0, len(x))
         if "vectors" in memory and memory["vectors"].shape != (1, len(x)):  # another compression has saved it
             memory.pop("means", None)
             del memory["vectors"]
+
+        async def gather(sent: Sequence[Tensor]) -> Messages:
+            received = await _from_all(worker, tuple(part[0] for part in sent), group)
+            return [[part[None] for part in each] for each in received]
+
+        coder, place = Coder(self, worker, x, 1, pieces=GPU_PIECES), group.ranks.index(worker.rank)
+        await self.merge(coder, lambda piece: x[piece][None], gather, slice(place, place + 1), out, memory, room)
+
+    async def merge(
+        self, coder: Coder, read: Reader, gather: Gather, own: slice, out: Sliced, memory: Memory, room: Room
+    ) -> None:
+        """Send the rows of the members `own`, and write the mean of all members to `out`."""
+        whole = slice(0, len(out))
         staleness: list[Tensor | float] = []  # of each piece
 
         def with_unsent(changes: Tensor, unsent: Tensor | None) -> Tensor:
@@ -122,15 +136,14 @@ class Sparse2Bit(Encoding):
 
         if self.feedback:
             add = with_unsent if self._clears else None
-            memory["vectors"] = coder.feed_back(memory.get("vectors"), len(x), room, self.decay, add)
-        own = tuple(part[0] for part in coder.encoded(lambda piece: x[piece][None], whole))
-        messages = [[part[None] for part in each] for each in await _from_all(worker, own, group)]
+            memory["vectors"] = coder.feed_back(memory.get("vectors"), len(out), room, self.decay, add)
+        messages = await gather(coder.encoded(read, whole))
         if room.kept is not None:
             room.kept.extend((whole, each) for each in messages)
 
         def clear_unsent(piece: slice, sent: Sent, mean: Tensor) -> None:
-            with self._in_groups(as_real(memory["vectors"][:, piece]), x.device) as unsent:
-                clear(unsent, staleness.pop(0), sent, mean, group.ranks.index(worker.rank), CODES)
+            with self._in_groups(as_real(memory["vectors"][:, piece]), coder.device) as unsent:
+                clear(unsent, staleness.pop(0), sent, mean, own, CODES)
 
         self._merge(messages, coder, out, clear_unsent if self._clears else None)
 
@@ -141,7 +154,7 @@ class Sparse2Bit(Encoding):
     def replay(self, worker: Worker, kept: Kept, out: Tensor) -> None:
         self._merge([each for _, each in kept], Coder(self, worker, out, 1, pieces=GPU_PIECES), out, None)
 
-    def _merge(self, messages: Sequence[Sequence[Tensor]], coder: Coder, out: Sliced, merged: Merged | None) -> None:
+    def _merge(self, messages: Messages, coder: Coder, out: Sliced, merged: Merged | None) -> None:
         whole = slice(0, len(out))
         like = torch.empty((), dtype=coder.dtype, device=coder.device).expand(1, len(out))  # it holds no memory
         for piece in coder.cut(whole):
@@ -165,7 +178,7 @@ class Sparse2Bit(Encoding):
             rows.copy_(padded[:, : rows.shape[1]])
 
 
-def _decoded(messages: Sequence[Sequence[Tensor]], divisor: int) -> tuple[Tensor, Tensor]:
+def _decoded(messages: Messages, divisor: int) -> tuple[Tensor, Tensor]:
     """Return the places and the divided values, both as (messages, rows, groups, 1)."""
     codes, levels = (torch.stack(parts) for parts in zip(*messages, strict=True))
     levels = widened(levels.view(torch.bfloat16)).unflatten(2, (-1, 2)) / divisor

@@ -51,8 +51,8 @@ def faded(
     return in_type_of(changes, total.flatten(1)[:, : as_real(changes).shape[1]]), staleness
 
 
-def clear(unsent: Tensor, staleness: Tensor | float, sent: Sent, step: Tensor, own: int, block: int) -> None:
-    """Shrink the unsent changes e of the worker with message `own`, by what the others have already done of them.
+def clear(unsent: Tensor, staleness: Tensor | float, sent: Sent, step: Tensor, own: slice, block: int) -> None:
+    """Shrink the unsent changes e of each row, by what the others have already done of them. `own` are their messages.
 
     `step` is the dense sum of the `values`, and f is its part that only others have sent. In each `block` of groups:
 
@@ -71,12 +71,13 @@ def clear(unsent: Tensor, staleness: Tensor | float, sent: Sent, step: Tensor, o
         return (shares * staleness).float().repeat_interleave(block, 1)[:, : unsent.shape[1], None]
 
     places, values, counts = sent
-    is_foreign = (counts > 0) & ~((places == places[own]) & (values[own] != 0))
+    is_foreign = (counts > 0) & ~((places == places[own, 0]) & (values[own, 0] != 0))
+    done, places = _at(places, step), places.expand_as(is_foreign)
     foreign, before = values * is_foreign, _at(places, unsent)
     overlap = block_sums(foreign * before)
     lengths = torch.linalg.vector_norm(unsent, dim=2, keepdim=True)
     along = _share(overlap / block_sums(widest(lengths).square()[None]))
-    repeated = _share((len(places) - 1) * overlap / block_sums(foreign * _at(places, step)))
+    repeated = _share((len(places) - 1) * overlap / block_sums(foreign * done))
     after = (before * (1 - for_groups(repeated.square()))).to(unsent.dtype)
     unsent.scatter_(2, _together(places), _together(torch.where(is_foreign, after, before)))  # one value for each place
     unsent *= 1 - for_groups(along)

@@ -127,7 +127,7 @@ class RandomK(Sparse):
             memory["vectors"] = x.index_fill(0, places, 0)
         else:
             received = narrowed(widened(received) * (len(x) / len(places)), x.dtype)
-        return torch.zeros_like(x).index_copy_(0, places, received)
+        return received.new_zeros(len(x)).index_copy_(0, places, received)
 
 
 def random_places(length: int, number: int, stream: Random, device: torch.device = CPU) -> Tensor:

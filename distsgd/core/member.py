@@ -396,10 +396,7 @@ class Member(ABC):
 
     def compress(self, compression: Compression | None, algorithm: object) -> None:
         """Set the compression of what the algorithm sends. Call this before it starts."""
-        for part in methods_in(algorithm):
-            if compression is not None and hasattr(part, "adapt_compression"):
-                compression = part.adapt_compression(compression)
-        self.compression = compression
+        self.compression = None if compression is None else adapted(compression, algorithm)
         self.overlaps_means = sends_early(algorithm)
         self._uses_compression = type(algorithm).__module__.startswith("distsgd.")
 
@@ -505,6 +502,14 @@ class Member(ABC):
     def own_part(self, x: Vector) -> Vector:
         """Return this server's shard of x. A worker gets all of x."""
         return self.shards(x)[self.rank] if self.is_server else x
+
+
+def adapted(compression: Compression, algorithm: object) -> Compression:
+    """Return the version of a compression that this algorithm asks for."""
+    for part in methods_in(algorithm):
+        if hasattr(part, "adapt_compression"):
+            compression = part.adapt_compression(compression)
+    return compression
 
 
 def changes_of(name: str) -> str:

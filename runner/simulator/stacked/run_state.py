@@ -2,7 +2,7 @@
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, Protocol
+from typing import Any
 
 import torch
 from torch import Tensor
@@ -13,19 +13,10 @@ from distsgd.runner.problems.optimizer import LocalOptimizer
 from distsgd.runner.schedules import Factors, Span
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.simulator.gradients.replicas import Replicas
+from distsgd.runner.simulator.stacked.compression import Compressor
 
 ENTRY_BY_ENTRY = ("torch.optim.SGD", "torch.optim.Adam", "torch.optim.AdamW", "torch.optim.Adagrad")
 """These optimizers may take several rows for one long vector."""
-
-
-class Compressor(Protocol):
-    """Takes the compressed means of one run. Its `workers` hold what the compression has not sent yet."""
-
-    @property
-    def workers(self) -> Sequence[Any]: ...
-    def gradient(self, g: Tensor, size: int, step: int) -> Tensor: ...
-    def rounded(self, x: Tensor, step: int) -> Tensor: ...
-    def mean(self, x: Tensor, size: int, since: Tensor | float | None, of: str, step: int) -> Tensor: ...
 
 
 class RunState:
@@ -73,12 +64,12 @@ class RunState:
         return {
             "optimizers": [each.state_dict() for each in self.optimizers],
             "buffers": self.replicas.buffers,
-            "left_out": [each.error_feedback for each in self.compressor.workers] if self.compressor else [],
+            "left_out": self.compressor.save() if self.compressor else [],
         }
 
     def load(self, saved: dict[str, Any]) -> None:
         for optimizer, state in zip(self.optimizers, saved["optimizers"], strict=True):
             optimizer.load_state_dict(state)
         self.replicas.buffers = saved["buffers"]
-        for worker, left_out in zip(self.compressor.workers if self.compressor else (), saved["left_out"], strict=True):
-            worker.error_feedback = left_out
+        if self.compressor:
+            self.compressor.load(saved["left_out"])

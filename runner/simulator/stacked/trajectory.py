@@ -10,6 +10,7 @@ from typing import Any
 
 from torch import Tensor
 
+from distsgd.core.layers import placed
 from distsgd.runner.configuration.factories import make_span
 from distsgd.runner.runs.files import Row, write_json
 from distsgd.runner.runs.folder import RunFolder
@@ -17,7 +18,7 @@ from distsgd.runner.runs.stopping import Progress
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.simulator.cache import CachedResult
 from distsgd.runner.simulator.evaluate import Evaluator
-from distsgd.runner.simulator.stacked.compression import VirtualCompressor
+from distsgd.runner.simulator.stacked.compression import Compressor
 from distsgd.runner.simulator.stacked.run_state import RunState
 from distsgd.runner.simulator.task import Task
 from distsgd.runner.training.saving import Weights, save_model
@@ -45,7 +46,7 @@ class Trajectory(RunState):
         self.runs, self.task, self.cached = runs, task, cached
         self.clients_at = task.clients_at
         self.known_loss = cached.loss if cached else None
-        self.compressor = VirtualCompressor(task) if config.compression else None
+        self.compressor = Compressor(config, placed(task.replicas.problem.layers)) if config.compression else None
         self.progress, self.step, self.has_ended = Progress(), 0, False
         self.outcomes = deque[Outcome]()  # those that are not recorded yet
 

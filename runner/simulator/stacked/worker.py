@@ -22,6 +22,7 @@ from distsgd.runner.runtimes.metrics import GRADIENT_NORM, Values, checked
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.simulator.memory import most_message_bytes
 from distsgd.runner.simulator.stacked.chunks import Measured, Model
+from distsgd.runner.simulator.stacked.compression import Compressor, joined
 from distsgd.runner.simulator.stacked.mixing import Gossip
 from distsgd.runner.simulator.stacked.rows import NotStackableError, matrices, on_matrices, vectors
 from distsgd.runner.simulator.stacked.run_state import RunState
@@ -101,7 +102,8 @@ class StackedWorker:
         self.steps = Steps(run_states, plan.model, plan.in_place, plan.is_measured)
         self._optimizers = [optimizer for each in run_states for optimizer in each.optimizers]
         self.layers = placed(run_states[0].replicas.problem.layers)
-        self.needs_since = run_states[0].compressor is not None
+        self._compressors = [each.compressor for each in run_states if each.compressor]
+        self.needs_since = bool(self._compressors)
         self.progress, self.rate_taken = 0, 0.0
         self.staleness = Counter[int]()  # of one worker
         self.recorded: Values = {}
@@ -332,7 +334,7 @@ class StackedWorker:
         if not self.needs_since:
             return call, _means(x, size)
 
-        def mean(compressor: Any, rows: slice) -> Any:
+        def mean(compressor: Compressor, rows: slice) -> Tensor:
             return compressor.mean(
                 x[rows], size, since[rows] if isinstance(since, Tensor) else since, of, self.progress
             )
@@ -344,30 +346,23 @@ class StackedWorker:
             raise NotStackableError("the method takes a mean over a group of its own")
         return group.size
 
-    def _compressed(self, mean: Callable[[Any, slice], Tensor]) -> Tensor:
-        first = self._virtual_workers()[0].breakdown
-        sent = first.bytes_sent
+    def _compressed(self, mean: Callable[[Compressor, slice], Tensor]) -> Tensor:
         rows = (slice(at, at + self.size) for at in range(0, self.rows, self.size))
-        means = torch.cat([mean(each.compressor, own) for each, own in zip(self.run_states, rows, strict=True)])
-        self.trace.note("bytes", first.bytes_sent - sent)  # the first means may be larger
-        return means
-
-    def _virtual_workers(self) -> list[Any]:
-        return [worker for each in self.run_states if each.compressor for worker in each.compressor.workers]
+        return joined([mean(each, own) for each, own in zip(self._compressors, rows, strict=True)])
 
     @on_matrices
     def unsent(self, like: Tensor, of: str = "") -> Tensor | None:
-        every = [worker.unsent(like[0], of) for worker in self._virtual_workers()]
-        return torch.stack(every) if every and every[0] is not None else None
+        every = [own for each in self._compressors if (own := each.unsent(like.shape[1], of)) is not None]
+        return torch.cat(every) if every else None
 
     def with_unsent(self, x: Tensor, of: str = "") -> Tensor:
         return x if (unsent := self.unsent(x, of)) is None else x - unsent
 
     def gain(self, of: str = "") -> float:
-        return next((float(worker.gain(of)) for worker in self._virtual_workers()), 1.0)
+        return next((float(each.compression.gain_for(self.size)) for each in self._compressors), 1.0)
 
     def backlog(self) -> int:
-        return next((int(worker.backlog()) for worker in self._virtual_workers()), 0)
+        return next((each.compression.backlog for each in self._compressors if self.size > 1), 0)
 
     # -- gossip ----------------------------------------------------------------------------------------------------
 
