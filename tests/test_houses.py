@@ -60,13 +60,16 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "runtimes.real": "data cluster runtimes",
     "training": "machine data runs cluster emulation configuration runtimes runtimes.real",
     "simulator.gradients.layers": "",
-    "simulator.gradients": "data",
-    "simulator": "data runs cluster configuration runtimes training simulator.gradients.layers simulator.gradients",
+    "simulator.gradients": "data simulator.gradients.layers",
+    "simulator.gradients.graphs": "data simulator.gradients.layers simulator.gradients",
+    "simulator.gradients.choice": "data simulator.gradients.layers simulator.gradients simulator.gradients.graphs",
+    "simulator": "data runs cluster configuration runtimes training simulator.gradients simulator.gradients.choice",
     "simulator.events": "machine runs cluster configuration runtimes training simulator.gradients simulator",
-    "simulator.stacked": "data runs cluster configuration runtimes training simulator.gradients.layers "
-    "simulator.gradients simulator simulator.events",
+    "simulator.stacked": "machine data runs cluster configuration runtimes training simulator.gradients simulator "
+    "simulator.events",
     "simulator.select": "training simulator.gradients simulator simulator.stacked",
-    "simulator.run": "runs cluster configuration simulator simulator.events simulator.stacked simulator.select",
+    "simulator.run": "runs cluster configuration simulator.gradients simulator simulator.events simulator.stacked "
+    "simulator.select",
     "launchers": "request plan machine data runs emulation configuration runtimes.real training simulator.run",
     "studies": "request plan runs configuration report",
     "tuning": "request plan runs configuration",
@@ -76,7 +79,7 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "commands": "request plan machine data runs cluster emulation configuration launchers report studies claims "
     "planning racing tuning",
 }
-SINGLE_FILES = {"simulator.select", "simulator.run"}
+SINGLE_FILES = {"simulator.gradients.choice", "simulator.select", "simulator.run"}
 BASE = {"", "settings", "problems"}
 COMMANDS = {"main", "experiments"}
 """These top-level modules may import every package."""

@@ -18,6 +18,7 @@ NEEDED = {  # by feature and by owner. An owner is a path, a class to call, or a
         "torch.nn.Module()": "_modules _parameters",
     },
     "run-experiment": {
+        "torch.ops.aten": "_to_copy _foreach_copy_ _foreach_add_",
         "torch.Tensor": "_base",
         "torch.nn.Module": "_apply",
         "torch.nn.modules.batchnorm": "_BatchNorm",

@@ -1,6 +1,6 @@
 """Shortcuts through torch's private parts. Each falls back to the public way if torch lacks what it needs.
 
-`after_backward` and `running_node` have no fallback, because torch has no public way.
+`after_backward`, `running_node`, `copy_all` and `add_to_all` have no fallback, because torch has no public way.
 Importing this module changes nothing in torch. The timings are for torch 2.15 on one CPU core.
 """
 
@@ -112,6 +112,19 @@ def scale_all(tensors: list[Tensor], factor: float) -> None:
     else:
         for tensor in tensors:
             tensor.mul_(factor)
+
+
+def copy_all(targets: list[Tensor], sources: list[Tensor]) -> None:
+    """Copy tensors with a few kernels on a GPU, instead of one for each."""
+    for dtype in dict.fromkeys(each.dtype for each in targets):
+        own = [at for at, each in enumerate(targets) if each.dtype == dtype]
+        torch._foreach_copy_([targets[at] for at in own], [sources[at] for at in own])
+
+
+def add_to_all(tensors: list[Tensor], numbers: list[int]) -> None:
+    """Add a number to each tensor in place, with one kernel on a GPU."""
+    if tensors:
+        torch._foreach_add_(tensors, numbers)
 
 
 def lazy_copy(x: Tensor) -> Tensor:

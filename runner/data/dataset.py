@@ -5,6 +5,7 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import groupby
 from typing import Any, Protocol, Self
 
 import numpy as np
@@ -22,7 +23,7 @@ from distsgd.runner.problems.randomness import uniform
 Batch = tuple[Tensor, Tensor]
 """Normalised images (B, C, H, W) and int64 labels (B,); or int64 tokens (B, T) and their next tokens (B, T).
 A regression has floating-point targets (B,) or (B, K) in place of the labels."""
-PREPARED = 2**17  # values. `side_by_side` prepares small batches for several draws in one call
+PREPARED = {"cpu": 2**17, "cuda": 2**25}  # values. `side_by_side` prepares small batches for several draws in one call
 
 
 class Batches(Protocol):
@@ -199,6 +200,10 @@ class InMemory:
     def train_labels(self) -> Tensor:
         return self._train[1].clone()
 
+    @property
+    def device(self) -> torch.device:
+        return self._train[1].device
+
     def fingerprint(self) -> str | None:
         """Return a hash of the samples, or None for built-in data and unchanged published data."""
         return self._fingerprint
@@ -287,30 +292,31 @@ def side_by_side(runs: Sequence[Sequence[Batches]]) -> Callable[[int], Batch]:
         return lambda draw: together(every, [draw] * len(every))
     dataset, ranks = direct[0].dataset, range(direct[0].rank, direct[0].rank + len(runs[0]))
 
-    def augmented(draw: int) -> Batch:
-        epoch = direct[0].sampler.epoch_of(draw)
-        made = [
-            dataset.train_batch(each.sampler.indices_of(ranks, draw), seed=each.seed, epoch=epoch) for each in direct
-        ]
-        x, y = map(torch.cat, zip(*made, strict=True)) if made[1:] else made[0]
-        return x.unflatten(0, (len(every), -1)), y.unflatten(0, (len(every), -1))
-
-    if type(dataset) is not InMemory or dataset.crop_padding or dataset.flip:
-        return augmented
-    count = min(16, max(1, PREPARED // (len(every) * direct[0].sampler.batch_size * math.prod(dataset.shape))))
+    sampler, count = direct[0].sampler, 1
+    if type(dataset) is InMemory:
+        values = len(every) * sampler.batch_size * math.prod(dataset.shape)
+        count = min(16, max(1, PREPARED.get(dataset.device.type, 0) // values))
+    is_plain = type(dataset) is InMemory and not (dataset.crop_padding or dataset.flip)
+    by_seed = [direct] if is_plain else [[*run] for _, run in groupby(direct, lambda each: each.seed)]
     ready: dict[int, Batch] = {}
 
-    def plain(draw: int) -> Batch:
+    def made(runs: list[Direct], draws: list[int]) -> Batch:
+        indices = torch.cat([each.sampler.indices_of(ranks, at) for at in draws for each in runs])
+        x, y = dataset.train_batch(indices, seed=runs[0].seed, epoch=sampler.epoch_of(draws[0]))
+        sizes = len(draws), len(runs) * len(ranks), -1
+        return x.unflatten(0, sizes), y.unflatten(0, sizes)
+
+    def batch_at(draw: int) -> Batch:
         if draw not in ready:
-            draws = range(draw, draw + count)
-            indices = torch.cat([each.sampler.indices_of(ranks, at) for at in draws for each in direct])
-            x, y = (
-                each.unflatten(0, (count, len(every), -1)) for each in dataset.train_batch(indices, seed=0, epoch=0)
-            )
+            epoch = sampler.epoch_of(draw)
+            draws = [at for at in range(draw, draw + count) if is_plain or sampler.epoch_of(at) == epoch]
+            parts = [made(runs, draws) for runs in by_seed]
+            x, y = (torch.cat(each, 1) for each in zip(*parts, strict=True)) if parts[1:] else parts[0]
+            ready.clear()
             ready.update(zip(draws, zip(x, y, strict=True), strict=True))
         return ready.pop(draw)
 
-    return plain
+    return batch_at
 
 
 def together(batches: Sequence[Batches], draws: Sequence[int]) -> Batch:

@@ -145,6 +145,7 @@ class Profile(NamedTuple):
     has_dropout: bool
     takes_channels_last: bool  # it has convolutions, and does not `view` their output
     takes_bfloat16: bool
+    tensors: int  # of parameters. A pass has a few kernels for each
 
 
 @lru_cache(maxsize=16)
@@ -175,6 +176,7 @@ def profile(frozen: str, shape: tuple[int, ...], classes: int, takes_tokens: boo
         has_dropout=bool(_dropouts(model)),
         takes_channels_last=has_convolutions and survives(blank(2, shape).to(memory_format=torch.channels_last), False),
         takes_bfloat16=is_ours or survives(blank(1, shape), True),
+        tensors=len([*model.parameters()]),
     )
 
 

@@ -237,6 +237,14 @@ class Problem:
         if reducer is not None:
             loss = self.backward(x, batch, key, reducer, reduced)
             return loss, self.flatten(p.grad for p in self.parameters if p.grad is not None)
+        self.look_at(x)
+        loss, pieces = self.by_parameter(batch, key)
+        return loss, self.flatten(pieces)
+
+    def by_parameter(
+        self, batch: tuple[Tensor, Tensor], key: tuple[int, ...] | None
+    ) -> tuple[Tensor, Sequence[Tensor]]:
+        """Return the loss and each parameter's gradient, at their present values. Without a key, nothing is seeded."""
         pieces: Sequence[Tensor] = ()
 
         def add(loss: Tensor) -> None:
@@ -246,7 +254,7 @@ class Problem:
             gradients = self._complete(autograd_graph.gradients(loss, self.parameters, self._has_own_backward))
             pieces = tuple(map(torch.add, pieces, gradients)) if pieces else gradients
 
-        return self._passes(x, batch, key, None, add), self.flatten(pieces)
+        return self._passes(batch, key, None, add), pieces
 
     def backward(
         self,
@@ -263,7 +271,8 @@ class Problem:
             self._hooks = None
         elif self._hooks is None or self._hooks.reducer() is not reducer:
             self._hooks = _Hooks(reducer, self.parameters)
-        loss = self._passes(x, batch, key, reducer, Tensor.backward)
+        self.look_at(x)
+        loss = self._passes(batch, key, reducer, Tensor.backward)
         if self._hooks is not None:
             self._hooks.call_lost()
         if reducer is not None and reduced is not None:
@@ -272,14 +281,12 @@ class Problem:
 
     def _passes(
         self,
-        x: Tensor,
         batch: tuple[Tensor, Tensor],
-        key: tuple[int, ...],
+        key: tuple[int, ...] | None,
         reducer: DistributedDataParallel | None,
         backward: Callable[[Tensor], object],
     ) -> Tensor:
         """Run a forward and a backward pass on each part of the batch. Return the mean loss."""
-        self.look_at(x)
         self._set_training(True)
         losses: list[Tensor] = []
         parts = [batch]
@@ -289,7 +296,8 @@ class Problem:
             is_last = number == len(parts) - 1
             syncing = contextlib.nullcontext() if reducer is None or is_last else reducer.no_sync()
             with syncing, contextlib.ExitStack() as seeded:
-                seeded.enter_context(self._seeded((*key, number) if number else key))
+                if key is not None:
+                    seeded.enter_context(self._seeded((*key, number) if number else key))
                 loss = self._loss_of_part(batch, inputs, targets, len(parts), reducer or self.forward)
                 losses.append(loss.detach())
                 if self._recomputes is False:  # checkpointing sets the global generator, so other threads must wait
@@ -311,28 +319,35 @@ class Problem:
             loss = loss / share
         return loss if extra is None else loss + extra / parts
 
-    @torch.no_grad()
     def evaluate(self, x: Tensor, batches: Iterable[tuple[Tensor, Tensor]]) -> Score:
         """Score the model at x in evaluation mode, with its current buffers."""
+        correct, loss, samples, top5 = self.totals(x, batches).tolist()
+        return Score(int(correct), loss, int(samples), in_top5=top5)
+
+    def totals(self, x: Tensor, batches: Iterable[tuple[Tensor, Tensor]]) -> Tensor:
+        """Like `evaluate`, but leave the fields of `Score` on the device, as float64 (4,)."""
         self.look_at(x)
+        totals = torch.zeros(4, dtype=torch.float64, device=self.device)
+        for batch in batches:
+            self.add_score(totals, batch)
+        return totals
+
+    @torch.no_grad()
+    def add_score(self, totals: Tensor, batch: tuple[Tensor, Tensor]) -> None:
+        """Add a batch to the `totals`, at the parameters' present values."""
         self._set_training(False)
-        correct = torch.zeros((), dtype=torch.int64, device=self.device)
-        loss = torch.zeros((), dtype=torch.float64, device=self.device)
-        samples = torch.zeros_like(correct)
-        top5 = torch.zeros_like(loss)
-        for images, labels in batches:
-            logits = self._logits(images, self.model)
-            samples += (count := size(labels))
-            if self.own_loss is None:
-                loss += self._plain_loss(logits, labels, reduction="sum").double()
-            elif count:
-                loss += self._loss(logits, labels).double() * count
-            if labels.is_floating_point():  # real targets have no accuracy
-                top5 += math.nan
-            else:
-                correct += (logits.argmax(-1) == labels).sum()
-                top5 += in_top5(logits, labels)
-        return Score(int(correct), float(loss), int(samples), in_top5=float(top5))
+        (images, labels), (correct, loss, samples, top5) = batch, totals.unbind()
+        logits = self._logits(images, self.model)
+        samples += (count := size(labels))
+        if self.own_loss is None:
+            loss += self._plain_loss(logits, labels, reduction="sum").double()
+        elif count:
+            loss += self._loss(logits, labels).double() * count
+        if labels.is_floating_point():  # real targets have no accuracy
+            top5 += math.nan
+        else:
+            correct += (logits.argmax(-1) == labels).sum()
+            top5 += in_top5(logits, labels)
 
     @torch.no_grad()
     def recalibrate(self, x: Tensor, batches: Iterable[tuple[Tensor, Tensor]]) -> None:

@@ -14,7 +14,7 @@ from typing import Any, Self
 import torch
 from torch import Tensor, nn
 
-from distsgd.runner.problems.problem import Problem, Score
+from distsgd.runner.problems.problem import Problem
 from distsgd.runner.problems.randomness import generator
 from distsgd.runner.settings.config import STEPS_PER_EPOCH
 from distsgd.runner.settings.schema import Config
@@ -158,11 +158,12 @@ class LeastSquares(Problem):
         residual = torch.mv(A, x).sub_(b)
         return residual.dot(residual).mul_(0.5), torch.mv(A.T, residual)
 
-    def evaluate(self, x: Tensor, batches: Iterable[Batch]) -> Score:
+    def totals(self, x: Tensor, batches: Iterable[Batch]) -> Tensor:
+        totals = x.new_zeros(4, dtype=torch.float64)
         for hessian, optimum in batches:
             error = x.double() - optimum
-            return Score(correct=0, loss=float(error.dot(torch.mv(hessian, error))) / 2, samples=1, in_top5=math.nan)
-        return Score(correct=0, loss=0.0, samples=0)
+            totals[1], totals[2], totals[3] = error.dot(torch.mv(hessian, error)) / 2, 1, math.nan
+        return totals
 
 
 class StackedSquares:

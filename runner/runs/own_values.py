@@ -14,10 +14,10 @@ TAKEN = frozenset(
     """
     algorithm backend batch_norm batch_size bytes_estimated bytes_per_token clock cluster cost data dataset device
     engine epoch epoch_time epochs error evaluated_model evaluation_count experiment failures global_batch_size gpu
-    gpus_per_node group identity inapplicable judged_by late_s launcher lr method model nodes optimizer own_loss
-    precision problem provenance recorded run runs samples sampling scale schedule seed settings shards
-    shared_settings staleness status step time time_as_for time_per_iteration time_s time_split topology trial tuned
-    tuned_lr variant workers
+    gpus_per_node gradient_backend group identity inapplicable judged_by late_s launcher lr method model nodes
+    optimizer own_loss precision problem provenance recorded run runs samples sampling scale schedule seed
+    settings shards shared_settings staleness status step time time_as_for time_per_iteration time_s
+    time_split topology trial tuned tuned_lr variant workers
     """.split()  # noqa: SIM905  a list would take a line for each name
 ).union(METRICS, PROVENANCE)
 """The names that evaluations, summaries, tables and figures use themselves."""

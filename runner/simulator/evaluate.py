@@ -1,35 +1,43 @@
-"""Evaluation in the simulator. It scores snapshots of the workers, so it takes no virtual time."""
+"""The scorer of both engines. It takes the workers' models as they are between two steps, and no virtual time."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 
 import torch
 from torch import Tensor
 
 from distsgd.core.member import Buffers
 from distsgd.core.vectors import as_it_is
-from distsgd.runner.data.dataset import Batch
 from distsgd.runner.data.sampling import Limited
 from distsgd.runner.data.scored import Scored
-from distsgd.runner.problems.problem import Score, copied
+from distsgd.runner.problems.problem import copied
+from distsgd.runner.problems.quadratics import StackedSquares
 from distsgd.runner.problems.randomness import kept_generators
 from distsgd.runner.runs import own_values
-from distsgd.runner.runs.files import Row
+from distsgd.runner.runs.files import Row, finite
 from distsgd.runner.runtimes.metrics import Values
-from distsgd.runner.simulator.gradients.layers.model import StackedModel
+from distsgd.runner.simulator.consensus import means_and_distances
+from distsgd.runner.simulator.gradients.backend import Samples
+from distsgd.runner.simulator.gradients.by_layers import Layers
 from distsgd.runner.simulator.task import Task
 from distsgd.runner.training.evaluation import (
-    NOT_SCORED,
+    BYTES_SENT,
+    CENTRE,
+    COLUMNS,
+    DISTANCE,
+    MEAN,
+    OWN,
     RECALIBRATION_BATCHES,
-    distance_between,
+    TRAINED,
     fold,
+    folded,
     mean_in_order,
-    packed,
 )
 from distsgd.runner.training.saving import Keep, Weights
 
-SHORT = 256  # values
+Iterates = Tensor | Sequence[Sequence[Tensor]]  # for each run, k models (d,)
 
 
 @dataclass
@@ -47,114 +55,153 @@ Snapshots = dict[int, Snapshot]  # by worker
 Evaluate = Callable[[Snapshots, list[Tensor], bool], Row]
 
 
-class Evaluator:
-    """Scores snapshots in a thread pool. It splits the test set as real processes do, to get the same bits."""
+@dataclass
+class Evaluated:
+    """A run at an evaluation, without its iterates."""
 
-    keep: Keep | None = None  # as on real processes
+    task: Task
+    buffers: dict[int, Buffers]  # by rank, of the processes that count; empty if the model has none
+    keep: Keep | None  # gets the model of the last evaluation, as on real processes
+    bytes_sent: Sequence[int] = ()  # by each process
+
+
+class Evaluator:
+    """Scores runs like `task`. With problem.batched=false it divides the samples as real processes do."""
+
+    keep: Keep | None = None  # for `evaluate`
 
     def __init__(self, task: Task) -> None:
-        config, self.replicas, self.dataset = task.config, task.replicas, task.dataset
-        self.gpus_per_worker = config.gpus_per_worker
-        self.settings, self.batched, self.batch_norm = config.evaluation, config.problem.batched, config.batch_norm
-        self.scored = Scored(task.dataset, self.settings)
-        model = None if task.replicas.buffers else task.stacked_model
-        self.stacked = model if isinstance(model, StackedModel) else None
-        self.shows_centre = config.evaluated_model == "centre"
-        self.shows_workers = config.evaluated_model == "workers"
-        self.sampler, self.seed = Limited(task.sampler, RECALIBRATION_BATCHES), config.seed
+        self.task, self.config, self.backend = task, task.config, task.backend
+        self.scored = Scored(task.dataset, task.config.evaluation)
+        self._model = self.backend.model if isinstance(self.backend, Layers) else None
+        self._may_join: dict[tuple[int, bool], bool] = {}
 
     def evaluate(self, workers: Snapshots, server_shards: list[Tensor], last: bool) -> Row:
-        gpus = [(rank, lane) for rank in sorted(workers) for lane in range(self.gpus_per_worker)]
-        first = workers[min(workers)]
-        mean = mean_in_order(workers[rank].x for rank in sorted(workers))
-        buffers = self._mean_buffers(mean.to(first.x.dtype), workers, gpus) if self.replicas.buffers else {}
-        is_whole = self.batched or self.dataset.test_size == 1  # problem.batched prefers speed to equal bits
-        parts = 1 if is_whole else len(gpus)
-        centre = torch.cat(server_shards) if server_shards else first.centre
-        xs = [as_it_is(workers[rank].x) for rank, _ in gpus]  # two threads must not read the same tensor
-        centres = [] if centre is None else [as_it_is(centre) for _ in range(parts)]
-        shown = centre if centre is not None and self.shows_centre else mean.to(first.x.dtype)
-        trained = self._training_scores(shown, buffers, parts)
-        distances = _distances_of_short(xs, mean)
-        own = self._own_scores(workers, gpus, xs) if last or self.settings.own == "always" else [NOT_SCORED] * len(gpus)
+        """Score the snapshots of the task's own run."""
+        lanes, own = self.config.gpus_per_worker, dict(sorted(workers.items()))
+        buffers = {rank * lanes + lane: one for rank, each in own.items() for lane, one in enumerate(each.buffers)}
+        run = Evaluated(self.task, buffers, self.keep, [each.bytes_sent for each in own.values() for _ in range(lanes)])
+        centre = torch.cat(server_shards) if server_shards else own[min(own)].centre
+        xs = [as_it_is(each.x) for each in own.values()]  # two threads must not read the same tensor
+        [row] = self.rows([run], [xs], None if centre is None else torch.stack([centre]), last)
+        return row | own_values.averaged(each.recorded for each in own.values())
 
-        def score_on(gpu: int) -> list[float]:
-            rank, _ = gpus[gpu]
-            averaged = self._score(mean.to(first.x.dtype), buffers, gpu, parts) if gpu < parts else NOT_SCORED
-            central = self._score(centres[gpu], buffers, gpu, parts) if gpu < len(centres) else NOT_SCORED
-            scores = workers[rank].bytes_sent, own[gpu], averaged, central, trained.get(gpu, NOT_SCORED)
-            return packed(distances[gpu] if distances else distance_between(xs[gpu], mean), *scores)
+    def rows(self, runs: Sequence[Evaluated], xs: Iterates, centres: Tensor | None, last: bool) -> list[Row]:
+        """Score each run's workers `xs`, their mean, and its centre (runs, d)."""
+        config, lanes = self.config, self.config.gpus_per_worker
+        means, distances = means_and_distances(xs)
+        shown = centres if centres is not None and config.evaluated_model == "centre" else means
+        buffers = [self._mean_buffers(*each) for each in zip(runs, means, strict=True)]
+        table = torch.zeros(len(runs), distances.shape[1] * lanes, COLUMNS, dtype=torch.float64)
+        if last or config.evaluation.own == "always":
+            parts = lanes if runs[0].buffers or not config.problem.batched else 1
+            for lane in range(parts):
+                own = [[*run.buffers.values()][lane::lanes] for run in runs]
+                table[:, lane::lanes, OWN] = self._scores(runs, xs, own, False, lane, parts).cpu()
+        parts = 1 if config.problem.batched or config.is_analytic else table.shape[1]
+        table[:, :parts, MEAN] = self._by_parts(runs, means, buffers, False, parts)
+        if centres is not None:
+            table[:, :parts, CENTRE] = self._by_parts(runs, centres, buffers, False, parts)
+        if len(self.scored.training):
+            with kept_generators():  # a user's dataset may draw from them, and training must not notice
+                table[:, :parts, TRAINED] = self._by_parts(runs, shown, buffers, True, parts)[..., : len(TRAINED)]
+        table[..., DISTANCE] = distances.cpu().repeat_interleave(lanes, 1)
+        if runs[0].bytes_sent:
+            table[..., BYTES_SENT] = torch.tensor([run.bytes_sent for run in runs])
+        for run, x, own_buffers in zip(runs, shown, buffers, strict=True) if last else ():
+            if run.keep is not None:
+                run.keep(Weights(x.clone(), own_buffers))
+        return self._named(runs, table, shown, distances)
 
-        rows = self.replicas.map(score_on, range(len(gpus)))
-        if last and self.keep is not None:
-            self.keep(Weights(shown, buffers))
-        table = torch.tensor(rows, dtype=torch.float64)
-        recorded = own_values.averaged(workers[rank].recorded for rank in sorted(workers))
-        return fold(table, self.gpus_per_worker, None, self.replicas.problem, shown, self.shows_workers) | recorded
+    def _named(self, runs: Sequence[Evaluated], table: Tensor, shown: Tensor, distances: Tensor) -> list[Row]:
+        lanes, shows_workers = self.config.gpus_per_worker, self.config.evaluated_model == "workers"
+        if self.config.is_analytic and not isinstance(self._model, StackedSquares):
+            return [fold(table[0], lanes, None, runs[0].task.replicas.problem, shown[0], shows_workers)]
+        rows = folded(table, lanes)
+        if isinstance(self._model, StackedSquares):
+            spread = distances.square().mean(1) if shows_workers else 0.0
+            squares = self._model.squared_distances([run.task.dataset for run in runs], shown) + spread
+            for row, distance in zip(rows, squares.sqrt_().tolist(), strict=True):
+                row["distance_to_optimum"] = finite(distance)
+        return rows
 
-    def _own_scores(self, workers: Snapshots, gpus: list[tuple[int, int]], xs: list[Tensor]) -> list[Score]:
-        """Score each GPU's part of the test set with its worker's model. After a mean, many models are equal."""
-        lanes = self.gpus_per_worker
-        buffers = [workers[rank].buffers[lane] if self.replicas.buffers else {} for rank, lane in gpus]
-        alike = [*range(len(gpus))]  # the first of a row of equal models
-        for gpu in range(lanes, len(gpus)):
-            one, other = ([xs[each], *buffers[each].values()] for each in (gpu, gpu - lanes))
-            if all(map(torch.equal, one, other)):
-                alike[gpu] = alike[gpu - lanes]
-        distinct = sorted({*alike})
-        scores = self.replicas.map(lambda gpu: self._score(xs[gpu], buffers[gpu], gpu % lanes, lanes), distinct)
-        by_gpu = dict(zip(distinct, scores, strict=True))
-        return [by_gpu[gpu] for gpu in alike]
+    def _by_parts(
+        self, runs: Sequence[Evaluated], xs: Tensor, buffers: list[Buffers], are_trained: bool, parts: int
+    ) -> Tensor:
+        """Score one model of each run (runs, d) on each part of the samples. Return (runs, parts, 4) on the host."""
 
-    def _training_scores(self, x: Tensor, buffers: Buffers, parts: int) -> dict[int, Score]:
-        """Score each part of the training samples at x."""
-        if not len(self.scored.training):
-            return {}
-        if self.stacked:
-            return {0: _score_of(self.stacked, x, self.scored.whole(are_trained=True))}
-        copies = [as_it_is(x) for _ in range(parts)]
+        def score(part: int) -> Tensor:
+            return self._scores(runs, xs[:, None], [[each] for each in buffers], are_trained, part, parts)
 
-        def score(part: int) -> Score:
-            return self.replicas.holding(buffers).evaluate(copies[part], self.scored.trained(part, parts))
+        return torch.cat(self.task.replicas.map(score, range(parts)), 1).cpu()
 
-        with kept_generators():  # as on real processes
-            return dict(enumerate(self.replicas.map(score, range(parts))))
+    def _scores(
+        self,
+        runs: Sequence[Evaluated],
+        xs: Iterates,
+        buffers: list[list[Buffers]],
+        are_trained: bool,
+        part: int,
+        parts: int,
+    ) -> Tensor:
+        """Score k models of each run on a part of the samples. Return the fields of `Score` as (runs, k, 4)."""
+        if isinstance(self._model, StackedSquares):
+            points = xs if isinstance(xs, Tensor) else torch.stack([torch.stack([*own]) for own in xs])
+            return self._model.scores([run.task.dataset for run in runs], points)
+        samples: Samples = partial(self.scored.whole, are_trained)
+        if parts > 1:
+            samples = partial(self.scored.trained if are_trained else self.scored.held_out, part, parts)
+        if isinstance(xs, Tensor) and xs.shape[1] == 1 and self._can_join(xs[:, 0], samples, are_trained):
+            return self.backend.scores(self.task.replicas, xs[:, 0], (), samples)[:, None]
+        return torch.stack([self._of_distinct(*each, samples) for each in zip(runs, xs, buffers, strict=True)])
 
-    def _score(self, x: Tensor, buffers: Buffers, part: int, parts: int) -> Score:
-        if self.stacked and parts == 1:
-            return _score_of(self.stacked, x, self.scored.whole(are_trained=False))
-        problem = self.replicas.holding(buffers)
-        return problem.evaluate(x, self.scored.held_out(part, parts))
+    def _of_distinct(
+        self, run: Evaluated, xs: Tensor | Sequence[Tensor], buffers: list[Buffers], samples: Samples
+    ) -> Tensor:
+        """After a mean, neighbours are equal, and count once."""
+        models = [*zip(xs, buffers or [{}] * len(xs), strict=True)]
+        distinct, places = models[:1], [0]
+        for x, own in models[1:]:
+            other, others = distinct[-1]
+            if not (torch.equal(x, other) and all(map(torch.equal, own.values(), others.values()))):
+                distinct.append((x, own))
+            places.append(len(distinct) - 1)
+        vectors, own_buffers = zip(*distinct, strict=True)
+        scores = self.backend.scores(run.task.replicas, vectors, own_buffers, samples).cpu()
+        return scores if len(distinct) == len(models) else scores[places]
 
-    def _mean_buffers(self, mean: Tensor, workers: Snapshots, gpus: list[tuple[int, int]]) -> Buffers:
-        every = [workers[rank].buffers[lane] for rank, lane in gpus]
-        if self.batch_norm == "own":
-            return every[0]
-        if self.batch_norm == "recalibrate":
-            ranks = [rank * self.gpus_per_worker + lane for rank, lane in gpus]
-            every = self.replicas.map(lambda rank: self._recalibrated(mean, rank), ranks)
+    def _can_join(self, xs: Tensor, samples: Samples, are_trained: bool) -> bool:
+        """Return whether stacked layers give so many runs' models the same bits together as alone."""
+        if self._model is None or self.task.replicas.buffers or len(xs) == 1:
+            return False
+        if (key := (len(xs), are_trained)) not in self._may_join:  # kernels choose their order by the shapes
+            x = 0.1 * torch.randn(xs.shape[1], generator=torch.Generator().manual_seed(0)).to(xs)
+            score = partial(self.backend.scores, self.task.replicas, buffers=(), samples=samples)
+            alone, together = (score(x.repeat(k, 1))[:, 1] for k in (1, len(xs)))
+            self._may_join[key] = bool((together == alone).all())
+        return self._may_join[key]
+
+    def _mean_buffers(self, run: Evaluated, mean: Tensor) -> Buffers:
+        every = [*run.buffers.values()]
+        if not every or self.config.batch_norm == "own":
+            return copied(every[0]) if every else {}
+        if self.config.batch_norm == "recalibrate":
+            every = run.task.replicas.map(partial(_recalibrated, run.task, mean), [*run.buffers])
+        floats = [name for name, each in every[0].items() if each.is_floating_point()]
+        if not floats:
+            return copied(every[0])
+        joined = mean_in_order(torch.cat([each[name].flatten() for name in floats]) for each in every)
+        parts = dict(zip(floats, joined.split([every[0][name].numel() for name in floats]), strict=True))
         return {
-            name: mean_in_order(each[name] for each in every).to(first.dtype) if first.is_floating_point() else first
-            for name, first in every[0].items()
+            name: parts[name].view(each.shape).to(each.dtype, copy=True) if name in parts else each.clone()
+            for name, each in every[0].items()
         }
 
-    def _recalibrated(self, mean: Tensor, rank: int) -> Buffers:
-        buffers = copied(self.replicas.buffers[rank])
-        problem = self.replicas.holding(buffers)
-        with closing(self.dataset.batches(self.sampler, rank, self.seed)) as batches:
-            problem.recalibrate(mean, map(batches, range(RECALIBRATION_BATCHES)))
-        self.replicas.take_back(buffers)
-        return buffers
 
-
-def _score_of(model: StackedModel, x: Tensor, batches: Iterable[Batch]) -> Score:
-    [[correct, loss, samples, in_top5]] = model.scores(x[None], batches, buffers={}).tolist()
-    return Score(int(correct), loss, int(samples), in_top5=in_top5)
-
-
-def _distances_of_short(xs: list[Tensor], mean: Tensor) -> list[float]:
-    """Measure all distances in one call, if the vectors are so short that the calls would take longer than the sums."""
-    if len(mean) > SHORT or not mean.is_cpu:
-        return []
-    distances: list[float] = torch.linalg.vector_norm(torch.stack(xs) - mean, dim=1).tolist()
-    return distances
+def _recalibrated(task: Task, mean: Tensor, rank: int) -> Buffers:
+    buffers = copied(task.replicas.buffers[rank])
+    problem = task.replicas.holding(buffers)
+    with closing(task.dataset.batches(Limited(task.sampler, RECALIBRATION_BATCHES), rank, task.config.seed)) as batches:
+        problem.recalibrate(mean, map(batches, range(RECALIBRATION_BATCHES)))
+    task.replicas.take_back(buffers)
+    return buffers

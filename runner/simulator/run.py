@@ -31,6 +31,7 @@ from distsgd.runner.settings.schema import Config
 from distsgd.runner.simulator import cache, memory
 from distsgd.runner.simulator.events.resuming import ReplayError, has_checkpoint
 from distsgd.runner.simulator.events.run import simulate_events
+from distsgd.runner.simulator.gradients.backend import Backend
 from distsgd.runner.simulator.select import vectors_of
 from distsgd.runner.simulator.stacked.rows import NotStackableError
 from distsgd.runner.simulator.stacked.stack import train_stack
@@ -133,7 +134,7 @@ def simulate_together(runs: Sequence[Run], device: torch.device) -> None:
 
 def _most_runs(task: Task, device: torch.device) -> int:
     config, nbytes = task.config, task.replicas.problem.nbytes
-    if device.type == "cpu" and not task.stacked_model:
+    if task.backend.name == "loop":
         return 1
     try:
         run_bytes = math.ceil((12 * config.workers if config.code else vectors_of(task)) * nbytes)
@@ -183,16 +184,17 @@ def _train(stack: list[list[Run]], first: Task, device: torch.device, known: Map
 
 
 def _train_tasks(stack: list[list[Run]], tasks: list[Task], known: Mapping[Path, cache.CachedResult]) -> None:
-    model, config = tasks[0].stacked_model, tasks[0].config
-    if any(task.stacked_model is not model for task in tasks):
+    backend: Backend | None
+    backend, config = tasks[0].backend, tasks[0].config
+    if any(task.backend is not backend for task in tasks):
         raise DifferentRunsError(seed_of)
-    rows = max(1, model.rows // config.gpus_per_worker) if model else 1
+    rows = max(1, backend.rows // config.gpus_per_worker)
     if stack[0][0][1] in known:
-        model, rows = None, config.workers
+        backend, rows = None, config.workers
     trajectories = [
         Trajectory(runs, task, rows, known.get(runs[0][1])) for runs, task in zip(stack, tasks, strict=True)
     ]
-    train_stack(trajectories, model)
+    train_stack(trajectories, backend)
 
 
 def _by_events(run: Run, like: Task | None, device: torch.device) -> None:

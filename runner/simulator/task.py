@@ -10,16 +10,13 @@ import torch
 from distsgd.core.resources import cores
 from distsgd.runner.configuration.factories import make_sampler, make_task, problem_on
 from distsgd.runner.data.clients import Shards
-from distsgd.runner.data.dataset import Batches, Dataset
+from distsgd.runner.data.dataset import Batch, Batches, Dataset
 from distsgd.runner.data.sampling import Sampler
-from distsgd.runner.problems.own_loss import size
 from distsgd.runner.problems.precision import dataset_on
-from distsgd.runner.problems.quadratics import StackedSquares
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.simulator.gradients.layers.model import StackedModel, stacked_model
+from distsgd.runner.simulator.gradients.backend import Backend
+from distsgd.runner.simulator.gradients.choice import Choice, choose, has_built_in_model
 from distsgd.runner.simulator.gradients.replicas import Replicas
-
-Stacked = StackedModel | StackedSquares | None
 
 
 class Task:
@@ -35,7 +32,7 @@ class Task:
             self._on_host, self.dataset = like._on_host, like.dataset
             problem = problem_on(self._on_host, config, device)
         self._samplers: dict[int, Sampler] = {} if like is None else like._samplers
-        self._models: dict[int, Stacked] = {} if like is None else like._models
+        self._choices: dict[int, Choice] = {} if like is None else like._choices
         if config.seed not in self._samplers:
             self._samplers[config.seed] = make_sampler(config, self._on_host)
         self.sampler = self._samplers[config.seed]
@@ -50,25 +47,27 @@ class Task:
         return [self.dataset.batches(self.sampler, rank, self.config.seed) for rank in range(self.config.ranks)]
 
     @property
-    def stacked_model(self) -> Stacked:
-        """The passes of many workers at once, if the run wants them and its model and data allow them."""
-        if self.config.seed not in self._models:
-            self._models[self.config.seed] = self._stack_model()
-        return self._models[self.config.seed]
+    def backend(self) -> Backend:
+        return self.backend_choice.backend
 
-    def _stack_model(self) -> Stacked:
-        if (like := self._like) is not None:
-            shared = like.stacked_model
-            is_built_in = str(self.config.model.get("_target_")).startswith("distsgd.models.")
-            if is_built_in or self.config.is_analytic or like.config.seed == self.config.seed:
-                return shared
-            if isinstance(shared, StackedModel) and shared.fits(self.replicas.problem):  # a seed may change the wiring
-                return shared
-        if not self.config.problem.batched:
-            return None
-        if self.config.is_analytic:
-            return StackedSquares(self.replicas.problem.dimension)
-        if len(self.dataset.shape) == 1 or size(labels := self.dataset.train_labels) < len(labels):  # some are ignored
-            return None
+    @property
+    def backend_choice(self) -> Choice:
+        """The runs of a stack share it, unless a seed changes the wiring of a user's model."""
+        if self.config.seed not in self._choices:
+            shared = self._like and self._like.backend_choice
+            is_alike = has_built_in_model(self.config) or self.config.seed in self._choices
+            if shared is None or not (is_alike or shared.backend.fits(self.replicas)):
+                shared = choose(self.config, self.replicas, self.dataset, self._first_batch)
+            self._choices[self.config.seed] = shared
+        return self._choices[self.config.seed]
+
+    def _first_batch(self) -> Batch:
         with closing(self.dataset.batches(self.sampler, 0, self.config.seed)) as batches:
-            return stacked_model(self.replicas.problem, batches(0))
+            return batches(0)
+
+    @property
+    def gradient_bytes(self) -> int:
+        """The memory that the backend needs for one run, without the activations."""
+        copies = self.config.ranks if self.backend_choice.name == "graphs" else 0
+        problem = self.replicas.problem
+        return copies * problem.nbytes // (2 if problem.autocast else 1) + 3 * self.replicas.threads * problem.nbytes

@@ -32,6 +32,8 @@ from distsgd.runner.training.saving import Keep, Weights
 
 RECALIBRATION_BATCHES = 20
 NOT_SCORED = Score(correct=0, loss=0.0, samples=0)
+COLUMNS, DISTANCE, BYTES_SENT = 17, 0, 7  # of a `packed` row. The lists below are where it has the fields of `Score`
+OWN, MEAN, CENTRE, TRAINED = [1, 2, 3, 11], [4, 5, 6, 12], [8, 9, 10, 13], [14, 15, 16]
 
 
 def measured_steps(config: Config, per_epoch: int) -> Callable[[int], bool]:

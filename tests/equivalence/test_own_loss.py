@@ -77,7 +77,7 @@ LINES = [
 @pytest.mark.parametrize("line", LINES)
 def test_both_engines_give_the_same_records(line, tmp_path):
     line = f"launcher=simulated {BASE} {line}"
-    assert (Task(configure(*line.split()), CPU).stacked_model is None) == ("branching" in line)
+    assert (Task(configure(*line.split()), CPU).backend.name == "loop") == ("branching" in line)
     assert_same_records(tmp_path, line)
 
 

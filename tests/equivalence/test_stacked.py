@@ -104,7 +104,7 @@ def assert_same_records(folder, line, engine="stacked"):
     [(summary, *ours)], [(expected, *theirs)] = (make(folder / each, [line], each) for each in ("auto", "false"))
     assert (summary.pop("engine"), expected.pop("engine")) == (engine, "events")
     for each in (summary, expected):
-        del each["identity"], each["settings"]
+        del each["identity"], each["settings"], each["gradient_backend"]
     if expected["diverged_at"] is not None:
         assert summary["diverged_at"] == expected["diverged_at"]
         return

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from refusals import refused
 
 from distsgd.runner.problems.quadratics import LeastSquares, Quadratics
-from distsgd.runner.simulator.evaluate import SHORT, _distances_of_short
+from distsgd.runner.simulator.consensus import SHORT, means_and_distances
 from distsgd.runner.simulator.run import simulate
 from distsgd.runner.training.evaluation import distance_between, mean_in_order
 
@@ -112,4 +112,4 @@ def test_distances_that_are_measured_together_have_the_bits_of_real_processes(dt
     xs = [*torch.randn(5, length, dtype=dtype, generator=torch.Generator().manual_seed(length))]
     mean = mean_in_order(xs)
     alone = [distance_between(x, mean) for x in xs]
-    assert _distances_of_short(xs, mean) == alone
+    assert means_and_distances([xs])[1].tolist() == [alone]

@@ -2,6 +2,7 @@
 
 import dataclasses
 import random
+from contextlib import suppress
 
 import numpy as np
 import pytest
@@ -18,6 +19,7 @@ from distsgd.runner.problems.losses import IGNORED, WithExtraLoss
 from distsgd.runner.problems.problem import Problem
 from distsgd.runner.simulator.gradients.layers import model as stacking
 from distsgd.runner.simulator.gradients.layers.model import stacked_model
+from distsgd.runner.simulator.gradients.layers.recording import CannotStackError
 
 CLASSES = 7
 
@@ -269,7 +271,8 @@ def one_layer(function=lambda self, x: self.fc(x)):
 
 
 def stack(model, **options):
-    return stacked_model(Problem(model, **options), batch_of((CLASSES,), 5, dtype=torch.float32))
+    with suppress(CannotStackError):
+        return stacked_model(Problem(model, **options), batch_of((CLASSES,), 5, dtype=torch.float32))
 
 
 @pytest.mark.parametrize("name", REFUSED)

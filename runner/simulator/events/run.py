@@ -16,7 +16,6 @@ from distsgd.runner.simulator.evaluate import Evaluator
 from distsgd.runner.simulator.events import repetition, resuming
 from distsgd.runner.simulator.events.evaluations import EvaluatedRun
 from distsgd.runner.simulator.events.simulation import Simulation
-from distsgd.runner.simulator.gradients.sources import Batched
 from distsgd.runner.simulator.task import Task
 from distsgd.runner.training.recording import Journal, Recorder
 from distsgd.runner.training.saving import save_model
@@ -36,9 +35,8 @@ def simulate_events(config: Config, folder: Path, task: Task | None) -> None:
 def _write_simulated(config: Config, folder: Path, simulation: Simulation) -> None:
     workers, replicas = simulation.cluster.workers, simulation.replicas
     cached = cache.find(config, folder, "events") if replicas else None
-    batched = None if cached or not replicas else _batched(simulation.task)
-    if source := cached or batched:
-        simulation.learn_from(source)
+    if cached:
+        simulation.learn_from(cached)
     saved = resuming.load(folder) if replicas and not cached else None
     with closing(simulation), closing(Journal(folder, 0, saved and saved["journal"])) as journal:
         recorders = [Recorder(journal, config, worker, simulation.per_epoch, "virtual") for worker in workers]
@@ -53,7 +51,7 @@ def _write_simulated(config: Config, folder: Path, simulation: Simulation) -> No
             with nullcontext() if cached else resuming.Checkpoints(run, folder, saved).watching():
                 final = run.run()
             final["batch_norm"] = config.batch_norm if replicas.buffers else None
-            final["engine"] = "events"
+            final |= {"engine": "events", "gradient_backend": simulation.task.backend.name}
         for recorder in recorders:
             recorder.close()
     totals = torch.tensor([recorders[worker.rank].totals() for worker in workers if worker.task], dtype=torch.float64)
@@ -61,15 +59,9 @@ def _write_simulated(config: Config, folder: Path, simulation: Simulation) -> No
     missed = workers[0].missed.summary(len(workers)) | {"time_lost_s": None} if goes_on else None
     summary = summarise(config, totals, final, simulation.per_epoch, simulation.staleness, missed=missed)
     write_summary(folder, summary)
-    is_rounded_by_time = batched and not batched.model.is_rowwise_exact
+    is_rounded_by_time = replicas and not cached and not simulation.task.backend.is_rowwise_exact
     if replicas and cached is None and not (simulation.cluster.was_watched or is_rounded_by_time):
         cache.keep(config, folder, "events")
-
-
-def _batched(task: Task) -> Batched | None:
-    model = task.stacked_model
-    shares_passes = model is not None and model.is_per_sample and not task.replicas.buffers
-    return Batched(task.replicas, task.make_batches(), model) if shares_passes else None
 
 
 def _write_extrapolated(config: Config, folder: Path, pace: repetition.Pace) -> None:

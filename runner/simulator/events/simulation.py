@@ -61,7 +61,7 @@ class Simulation:
         self.source: Source = NoGradients() if config.timing_only else Echo()
         if like is None and not config.timing_only:
             self.task = like = task or Task(config, device)
-            self.replicas, self.source = like.replicas, Pool(like.replicas, like.make_batches())
+            self.replicas, self.source = like.replicas, Pool(like.replicas, like.make_batches(), like.backend)
         self.per_epoch = make.iterations_per_epoch(config) if like is None else like.per_epoch
         problem = None if like is None else like.replicas.problem
         compression, cost = make_compression(config, self.algorithm), make.cost(config)

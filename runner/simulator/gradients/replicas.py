@@ -31,6 +31,7 @@ class Replicas:
         self, problem: Problem, build: Callable[[], Problem], ranks: int, threads: int, threads_per_worker: int
     ) -> None:
         self.problem, self.build, self.threads = problem, build, threads
+        self.ranks = ranks
         initial = dict(problem.model.named_buffers())
         self.buffers: list[Buffers] = [copied(initial) for _ in range(ranks)] if initial else []
         torch.set_num_threads(threads_per_worker)

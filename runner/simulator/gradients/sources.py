@@ -1,4 +1,4 @@
-"""Sources of gradients for virtual workers: a thread pool, a batched pass, or none in a timing-only run.
+"""Sources of gradients for the event engine's workers: a backend, or none in a timing-only run.
 
 A worker calls `begin` when it asks for a gradient, and `result` when the virtual clock says that it is ready.
 A gradient depends only on (x, rank, draw) and on that rank's buffers, so the order of computing does not matter.
@@ -11,7 +11,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-import torch
 from torch import Tensor
 
 from distsgd.algorithms.worker import Layer, Vector
@@ -19,9 +18,11 @@ from distsgd.core.member import Buffers
 from distsgd.core.stand_in import STAND_IN
 from distsgd.core.torch_shortcuts import keep_shared
 from distsgd.core.vectors import as_it_is
-from distsgd.runner.data.dataset import Batches, together
+from distsgd.runner.data.dataset import Batches
 from distsgd.runner.problems.problem import copied
+from distsgd.runner.simulator.gradients.backend import Backend
 from distsgd.runner.simulator.gradients.replicas import Replicas
+from distsgd.runner.simulator.gradients.team import Process, Team
 
 Gradients = tuple[Sequence[Tensor], Sequence[Vector]]  # a loss () and a gradient (d,) for each GPU of a worker
 
@@ -79,10 +80,8 @@ class _Job:
     """The gradient of one GPU."""
 
     x: Vector
-    rank: int
-    batches: Batches
+    process: Process
     draw: int
-    key: tuple[int, ...]
     done: tuple[Tensor, Vector] | None = None
 
 
@@ -99,25 +98,26 @@ class _WorkerJobs:
 
 
 class Pool(Source):
-    """Waits until one gradient is due, then computes all requested ones in parallel threads.
+    """Waits until one gradient is due, then lets the backend compute all that were requested.
 
-    Starting at once would be slower, because the threads would compete with the workers' steps for the interpreter.
+    Only virtual time decides which gradients share a call, so a run is reproducible.
     """
 
-    def __init__(self, replicas: Replicas, batches: Sequence[Batches]) -> None:
-        self.replicas, self.batches = replicas, batches
+    def __init__(self, replicas: Replicas, batches: Sequence[Batches], backend: Backend) -> None:
+        self.replicas, self.batches, self.backend = replicas, batches, backend
         self.waiting: list[_Job] = []
 
     def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int) -> Work:
         jobs = []
         for lane, rank in enumerate(ranks):
             own = x if len(ranks) == 1 else as_it_is(x)  # two threads must not read the same tensor
-            jobs.append(_Job(own, rank, self.batches[slot * len(ranks) + lane], draw, (slot, lane, draw)))
+            process = Process(self.replicas, rank, self.batches[slot * len(ranks) + lane], (slot, lane))
+            jobs.append(_Job(own, process, draw))
         self.waiting += jobs
         return _WorkerJobs(self, jobs)
 
     def forget(self, ranks: Sequence[int]) -> None:
-        self.waiting = [job for job in self.waiting if job.rank not in ranks]
+        self.waiting = [job for job in self.waiting if job.process.rank not in ranks]
 
     def buffers_of(self, ranks: Sequence[int]) -> list[Buffers]:
         return [copied(self.replicas.buffers[rank]) for rank in ranks if self.replicas.buffers]
@@ -127,37 +127,22 @@ class Pool(Source):
             self.replicas.buffers[rank] = copied(each)
 
     def compute(self) -> None:
-        jobs, self.waiting = self.waiting, []
-        self._compute(jobs)
+        while self.waiting:  # a rank's gradients take turns, because each changes its buffers
+            firsts = {job.process.rank: job for job in reversed(self.waiting)}
+            jobs = [job for job in self.waiting if firsts[job.process.rank] is job]
+            self.waiting = [job for job in self.waiting if firsts[job.process.rank] is not job]
+            self._compute(sorted(jobs, key=lambda job: job.process.rank) if self.backend.is_rowwise_exact else jobs)
 
     def _compute(self, jobs: list[_Job]) -> None:
-        threads = min(self.replicas.threads, len(jobs))
-        queue = deque([*jobs, *[None] * threads])  # each None stops one thread
+        rows = self.backend.rows
+        calls = [jobs[at : at + rows] for at in range(0, len(jobs), rows)]
+        threads = min(self.replicas.threads, len(calls))
+        queue = deque([*calls, *[None] * threads])  # each None stops one thread
         with keep_shared(job.x for job in jobs if threads > 1):
             self.replicas.map(self._drain, [queue] * threads)
 
-    def _drain(self, queue: deque[_Job | None]) -> None:
-        while job := queue.popleft():
-            job.done = self.replicas.gradient(job.rank, job.x, job.batches(job.draw), job.key)
-
-
-class Batched(Pool):
-    """Lets the requested gradients share the passes of a model without buffers and dropout.
-
-    Only virtual time decides which gradients share a pass, so a run is still reproducible.
-    """
-
-    def __init__(self, replicas: Replicas, batches: Sequence[Batches], model: Any) -> None:
-        super().__init__(replicas, batches)
-        self.model = model
-
-    def _compute(self, jobs: list[_Job]) -> None:
-        rows = self.model.rows
-        self.replicas.map(self._compute_chunk, [jobs[at : at + rows] for at in range(0, len(jobs), rows)])
-
-    def _compute_chunk(self, jobs: list[_Job]) -> None:
-        inputs, labels = together([job.batches for job in jobs], [job.draw for job in jobs])
-        xs = torch.stack([job.x for job in jobs])
-        losses = self.model.gradients(xs, inputs, labels, gradients := torch.empty_like(xs), buffers={}, keys=())
-        for job, loss, g in zip(jobs, losses.unbind(), gradients.unbind(), strict=True):
-            job.done = loss, g
+    def _drain(self, queue: deque[list[_Job] | None]) -> None:
+        while jobs := queue.popleft():
+            team, draws = Team([job.process for job in jobs]), [job.draw for job in jobs]
+            for job, done in zip(jobs, self.backend.separately([job.x for job in jobs], team, draws), strict=True):
+                job.done = done

@@ -149,6 +149,7 @@ class Record:
         final |= {
             "batch_norm": self.config.batch_norm if self.trajectory.replicas.buffers else None,
             "engine": "stacked",
+            "gradient_backend": self.trajectory.task.backend.name,
         }
         write_summary(self.folder, summarise(self.config, totals, final, self.timeline.per_epoch, ending["staleness"]))
         if not self.trajectory.cached:

@@ -6,6 +6,7 @@ from typing import Any
 
 import torch
 from torch import Tensor
+from torch.utils._pytree import tree_flatten, tree_map_only, tree_unflatten
 
 from distsgd.core.member import Client
 from distsgd.runner.data.dataset import Batches
@@ -52,14 +53,6 @@ class RunState:
     def lr(self) -> float:
         return self.past_rates[0] if self.past_rates else self.optimizers[0].lr
 
-    def joined_buffers(self, ranks: slice) -> dict[str, Tensor]:
-        """Stack the buffers of these processes. Theirs become views of the result."""
-        every = self.replicas.buffers[ranks]
-        joined = {name: torch.stack([each[name] for each in every]) for name in (every[0] if every else ())}
-        for row, own in enumerate(every):
-            own |= {name: buffers[row] for name, buffers in joined.items()}
-        return joined
-
     def save(self) -> dict[str, Any]:
         return {
             "optimizers": [each.state_dict() for each in self.optimizers],
@@ -68,8 +61,22 @@ class RunState:
         }
 
     def load(self, saved: dict[str, Any]) -> None:
-        for optimizer, state in zip(self.optimizers, saved["optimizers"], strict=True):
+        for optimizer, state in zip(self.optimizers, self._cut_anew(saved["optimizers"]), strict=True):
             optimizer.load_state_dict(state)
         self.replicas.buffers = saved["buffers"]
         if self.compressor:
             self.compressor.load(saved["left_out"])
+
+    def _cut_anew(self, states: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        """Give the optimizers' saved states this run's pieces. Another backend has cut the workers differently."""
+        if len(states) == len(self.optimizers):
+            return states
+        lengths = [len(each.parameter) for each in self.optimizers]
+        leaves, structure = zip(*map(tree_flatten, states), strict=True)
+        parts = [
+            torch.cat(own).split(lengths) if isinstance(own[0], Tensor) and own[0].dim() else [own[0]] * len(lengths)
+            for own in zip(*leaves, strict=True)
+        ]
+        return [
+            tree_map_only(Tensor, Tensor.clone, tree_unflatten(own, structure[0])) for own in zip(*parts, strict=True)
+        ]

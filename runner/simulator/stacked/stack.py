@@ -11,6 +11,7 @@ from distsgd.runner.cluster import make
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.settings.identity import VIRTUAL_GROUPS
 from distsgd.runner.settings.schema import Config
+from distsgd.runner.simulator.gradients.backend import Backend
 from distsgd.runner.simulator.stacked.clock import Clock
 from distsgd.runner.simulator.stacked.records import Record, Timeline
 from distsgd.runner.simulator.stacked.training import Training
@@ -22,12 +23,12 @@ from distsgd.runner.training.readback import Readback
 FLUSH_S = 0.25  # others can follow a run with this delay
 
 
-def train_stack(trajectories: Sequence[Trajectory], model: Any) -> None:
+def train_stack(trajectories: Sequence[Trajectory], backend: Backend | None) -> None:
     """A trajectory with a checkpoint must be alone, and have a single run."""
     (config, folder), task = trajectories[0].runs[0], trajectories[0].task
     newest = checkpoints.newest(folder)
     saved = checkpoints.load(folder, newest["step"], 0, task.replicas.problem.device) if newest else {}
-    training, timelines = Training(trajectories, model, saved), dict[str, Timeline]()
+    training, timelines = Training(trajectories, backend, saved), dict[str, Timeline]()
     losses = Readback()
     with ExitStack() as files:
 

@@ -11,7 +11,8 @@ from torch import Tensor
 from distsgd.core.torch_shortcuts import version
 from distsgd.runner.problems.optimizer import LocalOptimizer, clipping_factor
 from distsgd.runner.runtimes.metrics import norm_of
-from distsgd.runner.simulator.stacked.chunks import Chunk, Measured, Model, chunks_of
+from distsgd.runner.simulator.gradients.backend import Backend
+from distsgd.runner.simulator.stacked.chunks import Chunk, Measured, chunks_of
 from distsgd.runner.simulator.stacked.rows import NotStackableError
 from distsgd.runner.simulator.stacked.run_state import RunState
 
@@ -43,11 +44,11 @@ class Steps:
     alone = 1
 
     def __init__(
-        self, run_states: Sequence[RunState], model: Model | None, in_place: bool, is_measured: Measured
+        self, run_states: Sequence[RunState], backend: Backend | None, in_place: bool, is_measured: Measured
     ) -> None:
         self.run_states, self.first, self.in_place = run_states, run_states[0], in_place
         self.ahead = deque[Tensor]()  # the losses of the steps that were taken before the method asked for them
-        self.chunks = chunks_of(run_states, model, is_measured)
+        self.chunks = chunks_of(run_states, backend, is_measured)
         self.losses = self.first.replicas.problem.x0.new_zeros(0)  # of the last gradients
 
     def gradient(self, g: Tensor | Deferred) -> Tensor:

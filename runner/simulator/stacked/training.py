@@ -24,6 +24,7 @@ from distsgd.runner.runs import own_values
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row
 from distsgd.runner.settings import config as configs
+from distsgd.runner.simulator.gradients.backend import Backend
 from distsgd.runner.simulator.stacked.rows import NotStackableError, by_rows, has_rows, matrices, vectors
 from distsgd.runner.simulator.stacked.scores import scorer_for
 from distsgd.runner.simulator.stacked.trace import Step, Trace
@@ -37,15 +38,17 @@ MOVED = {"distsgd.runner.runtimes.stacked.worker:Started": f"{Started.__module__
 class Training:
     """Gives each trajectory its `outcomes`. To resume a single trajectory, pass what `save` has returned as `saved`."""
 
-    def __init__(self, trajectories: Sequence[Trajectory], model: Any, saved: dict[str, Any] | None = None) -> None:
+    def __init__(
+        self, trajectories: Sequence[Trajectory], backend: Backend | None, saved: dict[str, Any] | None = None
+    ) -> None:
         task = trajectories[0].task
         config, per_epoch = task.config, task.per_epoch
-        self.algorithm, self.trace, self.scorer = make_algorithm(config), Trace(), scorer_for(trajectories[0], model)
+        self.algorithm, self.trace, self.scorer = make_algorithm(config), Trace(), scorer_for(trajectories[0])
         graph = make_graph(config, self.algorithm, config.workers, per_epoch)
         length = per_epoch, configs.iterations(config, per_epoch)
         uses = steps_in_place(self.algorithm), only_descends(self.algorithm)
         self.evaluated = EvaluationSteps.of(config.evaluation.every, per_epoch, config.epochs)
-        self.plan = Plan(make.workers_per_node(config), *length, graph, model, *uses, self.evaluated.is_reached)
+        self.plan = Plan(make.workers_per_node(config), *length, graph, backend, *uses, self.evaluated.is_reached)
         self.has_ended, self._attributes = False, _attributes(self.algorithm)
         self._final: tuple[Tensor, Tensor | None] | None = None
         self._generators = states_of_generators()

@@ -4,7 +4,6 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
-from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +16,6 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.stopping import Progress
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.simulator.cache import CachedResult
-from distsgd.runner.simulator.evaluate import Evaluator
 from distsgd.runner.simulator.stacked.compression import Compressor
 from distsgd.runner.simulator.stacked.run_state import RunState
 from distsgd.runner.simulator.task import Task
@@ -49,12 +47,6 @@ class Trajectory(RunState):
         self.compressor = Compressor(config, placed(task.replicas.problem.layers)) if config.compression else None
         self.progress, self.step, self.has_ended = Progress(), 0, False
         self.outcomes = deque[Outcome]()  # those that are not recorded yet
-
-    @cached_property
-    def evaluator(self) -> Evaluator:
-        evaluator = Evaluator(self.task)
-        evaluator.keep = self.keep
-        return evaluator
 
     @contextmanager
     def evaluating(self) -> Iterator[None]:

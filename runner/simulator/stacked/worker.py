@@ -20,8 +20,9 @@ from distsgd.core.torch_shortcuts import version
 from distsgd.core.vectors import refuse_changed
 from distsgd.runner.runtimes.metrics import GRADIENT_NORM, Values, checked
 from distsgd.runner.settings.schema import Config
+from distsgd.runner.simulator.gradients.backend import Backend
 from distsgd.runner.simulator.memory import most_message_bytes
-from distsgd.runner.simulator.stacked.chunks import Measured, Model
+from distsgd.runner.simulator.stacked.chunks import Measured
 from distsgd.runner.simulator.stacked.compression import Compressor, joined
 from distsgd.runner.simulator.stacked.mixing import Gossip
 from distsgd.runner.simulator.stacked.rows import NotStackableError, matrices, on_matrices, vectors
@@ -82,7 +83,7 @@ class Plan:
     per_epoch: int
     draws: int
     graph: Graph | None
-    model: Model | None
+    backend: Backend | None
     in_place: bool
     defers: bool  # the method passes each gradient straight to `descend`
     is_measured: Measured
@@ -99,7 +100,7 @@ class StackedWorker:
         self.run_states, self.plan, self.trace = run_states, plan, trace
         self.size = run_states[0].config.workers
         self.rows, self.everyone = self.size * len(run_states), Group(tuple(range(self.size)))
-        self.steps = Steps(run_states, plan.model, plan.in_place, plan.is_measured)
+        self.steps = Steps(run_states, plan.backend, plan.in_place, plan.is_measured)
         self._optimizers = [optimizer for each in run_states for optimizer in each.optimizers]
         self.layers = placed(run_states[0].replicas.problem.layers)
         self._compressors = [each.compressor for each in run_states if each.compressor]

@@ -16,10 +16,12 @@ from distsgd import models
 from distsgd.core.stand_in import STAND_IN
 from distsgd.models.layers import Dropout
 from distsgd.runner.problems.problem import Problem
+from distsgd.runner.simulator.gradients.by_layers import Layers
 from distsgd.runner.simulator.gradients.layers import model as stacked
 from distsgd.runner.simulator.gradients.layers.model import StackedModel, stacked_model
+from distsgd.runner.simulator.gradients.loop import Loop
 from distsgd.runner.simulator.gradients.replicas import Replicas
-from distsgd.runner.simulator.gradients.sources import Batched, NoGradients, Pool
+from distsgd.runner.simulator.gradients.sources import NoGradients, Pool
 from distsgd.runner.simulator.run import simulate
 
 pytestmark = pytest.mark.usefixtures("one_thread")
@@ -106,7 +108,7 @@ def replicas(request):
 def test_the_pool_gives_the_bits_of_a_process(name, replicas):
     """Each rank keeps its own BatchNorm statistics and dropout masks when gradients run in parallel."""
     expected, whole = alone(name), problem(name)
-    pool = Pool(replicas(whole), batches())
+    pool = Pool(replicas(whole), batches(), Loop())
     x = points(whole.x0)
     for draw in range(DRAWS):
         work = {rank: pool.begin(x[rank, draw], [rank], rank, draw) for rank in reversed(range(RANKS))}
@@ -117,7 +119,7 @@ def test_the_pool_gives_the_bits_of_a_process(name, replicas):
 
 
 def test_a_worker_of_several_gpus_gets_all_their_gradients(replicas):
-    pool = Pool(replicas(problem("lenet")), batches())
+    pool = Pool(replicas(problem("lenet")), batches(), Loop())
     x = pool.replicas.problem.x0
     losses, gradients = pool.begin(x, [0, 1, 2], 0, 1).result()
     for rank in range(RANKS):
@@ -130,14 +132,14 @@ def test_an_error_in_a_thread_reaches_whoever_asks(replicas):
     def broken(draw: int):
         raise OSError("the disk is gone")
 
-    pool = Pool(replicas(problem("mlp")), [broken] * RANKS)
+    pool = Pool(replicas(problem("mlp")), [broken] * RANKS, Loop())
     with pytest.raises(OSError, match="the disk is gone"):
         pool.begin(pool.replicas.problem.x0, [0], 0, 0).result()
 
 
 def together(name: str, replicas, dtype: torch.dtype) -> dict[tuple[int, int], tuple[torch.Tensor, torch.Tensor]]:
     whole = problem(name, dtype)
-    batched = Batched(replicas(whole), batches(dtype), stacked_model(whole, batches(dtype)[0](0)))
+    batched = Pool(replicas(whole), batches(dtype), Layers(stacked_model(whole, batches(dtype)[0](0))))
     x = points(whole.x0)
     work = {place: batched.begin(x[place].to(dtype), [place[0]], place[0], place[1]) for place in x}
     found = {}
@@ -148,7 +150,7 @@ def together(name: str, replicas, dtype: torch.dtype) -> dict[tuple[int, int], t
     return found
 
 
-@pytest.mark.parametrize("name", ["mlp", "lenet"])
+@pytest.mark.parametrize("name", NETWORKS)
 def test_batched_gradients_equal_separate_ones_up_to_rounding(name, replicas):
     expected, found = alone(name, torch.float64), together(name, replicas, torch.float64)
     for place, (loss, g) in expected.items():
@@ -210,11 +212,11 @@ AS_IN_FILE = (
 
 @pytest.mark.parametrize("more", ["cluster=10gbe", "cluster.inter.loss=0.01"], ids=["stacked", "events"])
 def test_equal_models_are_scored_once(more, tmp_path, monkeypatch):
-    scored, evaluate, scores = [], Problem.evaluate, StackedModel.scores
+    scored, evaluate, scores = [], Problem.totals, StackedModel.scores
     line = "launcher=simulated", "nodes=16", "gpus_per_node=1", "algorithm=local_sgd", more
     config = configure(*line, "steps=3")
     monkeypatch.setattr(stacked, "_compare", lambda *_: None)
-    monkeypatch.setattr(Problem, "evaluate", lambda *given: scored.append(1) or evaluate(*given))
+    monkeypatch.setattr(Problem, "totals", lambda *given: scored.append(1) or evaluate(*given))
     monkeypatch.setattr(
         StackedModel, "scores", lambda *given, **named: scored.append(len(given[1])) or scores(*given, **named)
     )

@@ -13,12 +13,17 @@ from distsgd.runner.problems.randomness import kept_generators, seeded_torch
 from distsgd.runner.simulator.gradients.layers import layers
 from distsgd.runner.simulator.gradients.layers.own_loss import StackedLoss
 from distsgd.runner.simulator.gradients.layers.passes import Key, Pass
-from distsgd.runner.simulator.gradients.layers.recording import Recording, record, require
+from distsgd.runner.simulator.gradients.layers.recording import (
+    CannotStackError,
+    Recording,
+    as_obstacle,
+    record,
+    require,
+)
 from distsgd.runner.simulator.gradients.layers.scoring import scores_of
 from distsgd.runner.simulator.gradients.layers.shortcuts import can_share_input, shortened
 
 CPU_BYTES = 12 << 20  # for the parameters and values of one call; more would leave the cache
-GPU_BYTES = 2 << 30
 FEW_ROWS = 4
 FEWEST_SCORED = 32  # samples in one pass
 LARGEST_CONVOLUTIONS = 2_000_000  # weights. Reordering more of them costs what stacking saves
@@ -38,13 +43,12 @@ class StackedModel:
         self._shares_input = can_share_input(self._scoring)
         self._batch, self._dimension, self._smoothing = batch, problem.dimension, problem.label_smoothing
         self._own_loss = problem.own_loss and StackedLoss(problem.own_loss, problem.shapes)
-        self._room = (CPU_BYTES if problem.device.type == "cpu" else GPU_BYTES) // problem.dtype.itemsize
+        self._room = CPU_BYTES // problem.dtype.itemsize
         self._width = sum(math.prod(step.shape) for step in training.steps if step.layer is not layers.reshape)
         self.is_per_sample = training.is_per_sample
         samples = len(batch[1])
-        self.rows = self._rows_in(self._room, samples)
-        if problem.device.type == "cpu":  # a few rows gain more from wider kernels than they lose in the cache
-            self.rows = max(self.rows, min(FEW_ROWS, self._rows_in(4 * self._room, samples)))
+        few = min(FEW_ROWS, self._rows_in(4 * self._room, samples))  # wider kernels gain more than the cache loses
+        self.rows = max(few, self._rows_in(self._room, samples))
 
     def _rows_in(self, room: int, samples: int) -> int:
         fitting = room // (self._dimension + samples * self._width)
@@ -59,9 +63,7 @@ class StackedModel:
         """
         inputs, labels = self._batch
         kinds = {getattr(step.layer, "func", step.layer) for step in self._training}
-        if self._own_loss or not (
-            kinds <= {layers.linear, layers.relu, layers.reshape} and inputs.is_cpu and self.rows > FEW_ROWS
-        ):
+        if self._own_loss or not (kinds <= {layers.linear, layers.relu, layers.reshape} and self.rows > FEW_ROWS):
             return False
         stream = torch.Generator().manual_seed(0)
         x, inputs = (0.1 * torch.randn(each, generator=stream).to(inputs) for each in (self._dimension, inputs.shape))
@@ -79,7 +81,7 @@ class StackedModel:
         try:
             with kept_generators(), seeded_torch(0, "stacking", device=problem.device):
                 _compare(self, copy.deepcopy(problem.model), problem, self._batch)
-        except Exception:
+        except CannotStackError:
             return False
         return True
 
@@ -141,32 +143,32 @@ class StackedModel:
         return totals
 
 
-def stacked_model(problem: Problem, batch: tuple[Tensor, Tensor]) -> StackedModel | None:
-    """Return the stacked version of a problem's model, or None if it has none. This changes nothing else."""
-    try:
-        with kept_generators(), seeded_torch(0, "stacking", device=problem.device):
-            return _stack(problem, batch)
-    except Exception:  # a user's model may raise anything; if it is broken, `Problem.gradient` will say so
-        return None
+def stacked_model(problem: Problem, batch: tuple[Tensor, Tensor]) -> StackedModel:
+    """Return the stacked version of a problem's model, or raise `CannotStackError`. This changes nothing else."""
+    with kept_generators(), seeded_torch(0, "stacking", device=problem.device):
+        return _stack(problem, batch)
 
 
 def _stack(problem: Problem, batch: tuple[Tensor, Tensor]) -> StackedModel:
     inputs, labels = batch
-    require(type(problem) is Problem and problem.forward is problem.model, "the problem is special, or compiled")
-    require(not (problem.autocast or problem.channels_last or problem.accumulate > 1), "an option is not supported")
+    require(type(problem) is Problem and problem.forward is problem.model, "the model is compiled")
+    has_options = problem.autocast or problem.channels_last or problem.accumulate > 1
+    require(not has_options, "the run has autocast, channels_last or problem.accumulate")
     is_text = not inputs.is_floating_point() or (labels.dim() > 1 and not labels.is_floating_point())
     require(type(batch) is tuple and not is_text, "the samples are text")
     require(all(each.requires_grad for each in problem.model.parameters()), "a parameter is frozen")
-    require(not _has_hooks(problem.model), "the model has hooks")
+    require(not has_hooks(problem.model), "the model has hooks")
     kernels = sum(each.numel() for each in problem.parameters if each.dim() == 4)
     require(kernels <= LARGEST_CONVOLUTIONS, "the model is too large to gain")
-    twin = copy.deepcopy(problem.model)
-    stacked = StackedModel(problem, batch, record(twin, inputs, True), record(twin, inputs, False))
+    with as_obstacle("the model cannot be traced", Exception):  # a user's code can raise anything
+        twin = copy.deepcopy(problem.model)
+        recordings = record(twin, inputs, True), record(twin, inputs, False)
+    stacked = StackedModel(problem, batch, *recordings)
     _compare(stacked, twin, problem, batch)
     return stacked
 
 
-def _has_hooks(model: nn.Module) -> bool:
+def has_hooks(model: nn.Module) -> bool:
     owners = [*model.modules(), nn.modules.module]  # torch keeps the hooks for all modules in that file
     hooks = [each for owner in owners for name, each in vars(owner).items() if name.endswith("_hooks")]
     for parameter in model.parameters():
@@ -192,16 +194,19 @@ def _compare(stacked: StackedModel, twin: nn.Module, like: Problem, batch: tuple
     initial = {name: each.clone() for name, each in own.items()}
     buffers = {name: torch.stack([each, each]) for name, each in own.items()}
     out = torch.full_like(xs, math.nan)
-    losses = stacked.gradients(
-        xs, inputs, labels, out, buffers=buffers, keys=[(problem.seed, (0,)), (problem.seed, (1,))]
-    )
-    scores = stacked.scores(xs, [(inputs[0], labels[0])], buffers=buffers)
+    keys = [(problem.seed, (0,)), (problem.seed, (1,))]
+    with as_obstacle("a layer or the loss has no stacked form", TypeError, ValueError, RuntimeError):
+        losses = stacked.gradients(xs, inputs, labels, out, buffers=buffers, keys=keys)
+        scores = stacked.scores(xs, [(inputs[0], labels[0])], buffers=buffers)
     for row, x in enumerate(xs):
         for name, each in own.items():
             each.copy_(initial[name])
-        loss, gradient = problem.gradient(x, (inputs[row].clone(), labels[row]), (row,))
-        score = problem.evaluate(x, [(inputs[0].clone(), labels[0])])
+        with as_obstacle("the model fails in a test with float64", Exception):
+            loss, gradient = problem.gradient(x, (inputs[row].clone(), labels[row]), (row,))
+            score = problem.evaluate(x, [(inputs[0].clone(), labels[0])])
         pairs = [(losses[row], loss), (out[row], gradient), (scores[row, 1], loss.new_tensor(score.loss))]
         pairs += [(buffers[name][row], each) for name, each in own.items()]
         for ours, theirs in pairs:
-            require((ours - theirs).abs().max() <= 1e-9 * theirs.abs().max() + 1e-12, "the results differ")
+            require(
+                (ours - theirs).abs().max() <= 1e-9 * theirs.abs().max() + 1e-12, "stacked layers give other results"
+            )

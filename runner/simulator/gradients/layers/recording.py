@@ -4,7 +4,8 @@ import io
 import itertools
 import pickle
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -16,6 +17,7 @@ from torch.overrides import TorchFunctionMode, wrap_torch_function
 
 from distsgd.core.torch_shortcuts import version
 from distsgd.models.layers import Dropout
+from distsgd.runner.problems.users_errors import one_line
 from distsgd.runner.simulator.gradients.layers import layers
 from distsgd.runner.simulator.gradients.layers.passes import Layer, Step, Weight
 
@@ -32,6 +34,17 @@ class CannotStackError(Exception):
 def require(condition: object, otherwise: str) -> None:
     if not condition:
         raise CannotStackError(otherwise)
+
+
+@contextmanager
+def as_obstacle(problem: str, *kinds: type[Exception]) -> Iterator[None]:
+    """Turn these kinds of errors into a `CannotStackError`, unless memory has run out."""
+    try:
+        yield
+    except CannotStackError, MemoryError, torch.OutOfMemoryError:
+        raise
+    except kinds as error:
+        raise CannotStackError(f"{problem}: {one_line(error)}") from error
 
 
 class Recording(NamedTuple):
@@ -71,7 +84,7 @@ class _Recorder(TorchFunctionMode):
         if function is Tensor.add_ and args[0] in self.unused and args[1:] == (1,) and not kwargs:
             self.counters.append(str(self.unused.pop(args[0])))
             return args[0]
-        require(function in LAYERS, f"{function} is unknown")
+        require(function in LAYERS, f"{getattr(function, '__name__', function)} has no stacked form")
         require(torch.is_grad_enabled(), "a part has no backward pass, or its own")
         flat = [*args[0], *args[1:]] if function is torch.cat else [*args]
         inputs = [*itertools.takewhile(lambda each: isinstance(each, Tensor) and each in self.values, flat)]
@@ -82,7 +95,6 @@ class _Recorder(TorchFunctionMode):
         if value is inputs[0] and version(value) == before:
             return value
         require((len(value), value.dtype) == (len(self.inputs), self.inputs.dtype), "the batch or the dtype changes")
-        require(value.is_cpu or function not in DROPOUTS[1:], "a GPU draws its masks inside the kernel")
         self._add(function, inputs, others, options, value)
         return value
 
