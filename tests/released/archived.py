@@ -13,13 +13,15 @@ from pathlib import Path
 from typing import Any
 
 import searches
-from releases import FIFTH, FIRST, FOURTH, SECOND, SEVENTH, SIXTH, THIRD
+import stopped_stacks
+from releases import EIGHTH, FIFTH, FIRST, FOURTH, SECOND, SEVENTH, SIXTH, THIRD
 from typed import PRESET, said
 
 STEPS, SAVED_STEP = 12, 7  # that step lies between two means
 LOCAL = ("launcher=local", "device=cpu", "nodes=2", f"checkpoint_every={SAVED_STEP}")
 SMALL = (*LOCAL, "model.hidden=[4]", "batch_size=64", "epochs=1")
 DILOCO = (*SMALL, "algorithm=diloco", "algorithm.period=3")
+FEDERATED = ("clients=4", "sampling=dirichlet", "algorithm.period=3")
 RUNS = {
     FIRST: {
         "sgp": (*SMALL, "algorithm=sgp", "algorithm.overlap=1", "algorithm.merge=exact"),
@@ -40,6 +42,11 @@ RUNS = {
         "batch_norm": (*LOCAL, "model=my_parts:normalized", "batch_size=64", "epochs=1", "algorithm=dpsgd"),
         "variables": (*SMALL, "algorithm=allreduce", "launcher.variables.NCCL_IB_DISABLE=1"),
         "dirichlet": (*SMALL, "algorithm=d2", "topology=chain", "sampling=dirichlet"),
+    },
+    EIGHTH: {
+        "diloco": (*DILOCO, "compression=top_k"),
+        "fedavg": (*SMALL, *FEDERATED, "algorithm=fedavg"),
+        "scaffold": (*SMALL, *FEDERATED, "algorithm=scaffold"),
     },
 }
 
@@ -90,7 +97,7 @@ def loops(rank: int, commit: str, server: str | None) -> None:
     loop.train(SAVED_STEP)
     weights = {"saved": loop.weights()}
     torch.save([loop.optimizer.state_dict(), loop.scheduler.state_dict()], f"state-{rank}.pt")
-    if commit in (FOURTH, FIFTH, SIXTH, SEVENTH):
+    if commit in (FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH):
         loop.optimizer.save("saved", loop.scheduler)
         loop.optimizer.save(os.environ["BUCKET"], loop.scheduler)
         with loop.optimizer.averaged():
@@ -121,11 +128,13 @@ def main(commit: str) -> None:
     assert Path(str(command.__file__)).is_relative_to(tree)
     for name, line in RUNS[commit].items():
         said(command.main, *line, f"results_dir={name}")
-    if commit == SEVENTH:
+    if commit in (SEVENTH, EIGHTH):
         searches.record()
+    if commit == EIGHTH:
+        stopped_stacks.record()
     if commit == THIRD:
         run_loops(commit)
-    if commit in (FOURTH, FIFTH, SIXTH, SEVENTH):
+    if commit in (FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH):
         from distsgd.core.meeting.server import Server
         from distsgd.core.network.sockets import Address
 

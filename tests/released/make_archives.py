@@ -24,7 +24,7 @@ from pathlib import Path
 import stopped_joins
 import stopped_starts
 import torch
-from releases import ARCHIVES, FIFTH, FOURTH, SEVENTH, SIXTH, unpack
+from releases import ARCHIVES, EIGHTH, FIFTH, FOURTH, SEVENTH, SIXTH, unpack
 
 from distsgd.core.meeting.bucket import Bucket
 
@@ -81,6 +81,8 @@ def anonymous(path: Path, scratch: Path) -> bytes:
         content = content.replace(os.fsencode(scratch), b"")
         content = re.sub(rb'"machine": "[^"]*"', b'"machine": "host"', content)
     for folder in (scratch, HERE.parents[1], Path(sys.prefix), Path(sys.base_prefix)):
+        if path.suffix == ".log":  # Ctrl-C leaves a traceback
+            content = content.replace(os.fsencode(folder), b"")
         assert os.fsencode(folder) not in content, f"{path} names {folder}"
     for name in (socket.gethostname(), getpass.getuser()):
         assert not re.search(rf'["/ ]{re.escape(name)}["/\n]'.encode(), content), f"{path} names {name}"
@@ -95,10 +97,12 @@ def is_kept(name: Path) -> bool:
 
 def make(commit: str, scratch: Path) -> None:
     folder = shutil.copytree(HERE / "users", scratch / "user")
-    (run_with_a_bucket if commit in (FOURTH, FIFTH, SIXTH, SEVENTH) else run)(commit, scratch / "release", folder)
+    (run_with_a_bucket if commit in (FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH) else run)(
+        commit, scratch / "release", folder
+    )
     for name in stopped_joins.TRAININGS if commit == FIFTH else ():
         stopped_joins.record(name, scratch / "release", folder / "joined" / name)
-    for name in stopped_starts.TRAININGS if commit in (SIXTH, SEVENTH) else ():
+    for name in stopped_starts.TRAININGS if commit in (SIXTH, SEVENTH, EIGHTH) else ():
         stopped_starts.record(name, scratch / "release", folder / "started" / name)
     store(commit, folder, scratch)
 

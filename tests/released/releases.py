@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-RELEASES = "1f304987", "512cb8e8", "e11851f4", "57859a6d", "885c5dc4", "f0c11475", "9d4f8c29"
-FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH = RELEASES
+RELEASES = "1f304987", "512cb8e8", "e11851f4", "57859a6d", "885c5dc4", "f0c11475", "9d4f8c29", "b3b8ba42"
+FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH = RELEASES
 ARCHIVES = Path(__file__).parent / "archives"
 
 

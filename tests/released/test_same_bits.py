@@ -7,12 +7,12 @@ import sys
 import long_vectors
 import pytest
 from rank_pool import run_processes
-from releases import FIFTH, FOURTH, SEVENTH, SIXTH, THIRD, unpack
+from releases import EIGHTH, FIFTH, FOURTH, SEVENTH, SIXTH, THIRD, unpack
 
 
 @pytest.mark.multiproc
 @pytest.mark.slow
-@pytest.mark.parametrize("commit", [THIRD, FOURTH, FIFTH, SIXTH, SEVENTH])
+@pytest.mark.parametrize("commit", [THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH])
 def test_a_long_float32_model_gets_the_bits_of_the_release(commit, tmp_path):
     release = unpack(commit, tmp_path / "release") | {"GLOO_SOCKET_IFNAME": "lo"}
     command = [sys.executable, long_vectors.__file__]

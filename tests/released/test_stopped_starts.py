@@ -6,7 +6,7 @@ from itertools import chain
 
 import pytest
 import torch
-from releases import SEVENTH, SIXTH, unpack, written_by
+from releases import EIGHTH, SEVENTH, SIXTH, unpack, written_by
 from stopped_joins import Machines
 from stopped_starts import EXACT, TRAININGS, continued
 
@@ -15,7 +15,7 @@ CHECKED = 12  # the samples of one step, which a release computed twice. Today's
 NAMES = [pytest.param(name, marks=[pytest.mark.gate] * (name == "pytorch")) for name in TRAININGS]
 
 
-@pytest.mark.parametrize("commit", [SIXTH, SEVENTH])
+@pytest.mark.parametrize("commit", [SIXTH, SEVENTH, EIGHTH])
 @pytest.mark.parametrize("name", NAMES)
 def test_a_stopped_training_goes_on_with_the_releases_batches_and_weights(commit, name, tmp_path):
     with written_by(commit) as files:

@@ -16,7 +16,7 @@ from archived import RUNS, SAVED_STEP, STEPS, Loop
 from buckets import server, url
 from continued import numbers
 from rank_pool import run_processes
-from releases import FIFTH, FOURTH, RELEASES, SEVENTH, SIXTH, THIRD, upgrade_imports, written_by
+from releases import EIGHTH, FIFTH, FOURTH, RELEASES, SEVENTH, SIXTH, THIRD, upgrade_imports, written_by
 from safetensors.torch import load_file
 from typed import said
 
@@ -72,7 +72,7 @@ def test_a_run_is_found_and_resumes_from_its_checkpoint(commit, name):
                 assert row[key] == (close_to(value) if is_computed else value), (key, old["step"])
 
 
-@pytest.mark.parametrize("commit", [FOURTH, FIFTH, SIXTH, SEVENTH])
+@pytest.mark.parametrize("commit", [FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH])
 def test_the_model_of_a_run_opens():
     [folder] = Path("diloco").glob("runs/*/*/")
     weights = distsgd.Run(folder).model().state_dict()
@@ -99,12 +99,12 @@ def check_weights(results):
         assert last == close_to(stored_weights(rank)["end"])
 
 
-@pytest.mark.parametrize("commit", [THIRD, FOURTH, FIFTH, SIXTH, SEVENTH])
+@pytest.mark.parametrize("commit", [THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH])
 def test_a_loop_resumes_from_its_state():
     check_weights(run_processes(resumed, 2))
 
 
-@pytest.mark.parametrize("commit", [FOURTH, FIFTH, SIXTH, SEVENTH])
+@pytest.mark.parametrize("commit", [FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH])
 def test_a_loop_resumes_from_its_folder():
     check_weights(run_processes(resumed, 2, "saved"))
     average = [value for each in torch.load("saved/model.pt").values() for value in each.flatten().tolist()]
@@ -121,7 +121,7 @@ def resumed_from_a_bucket(url, variables):
     return resumed(url)
 
 
-@pytest.mark.parametrize("commit", [FOURTH, FIFTH, SIXTH, SEVENTH])
+@pytest.mark.parametrize("commit", [FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH])
 def test_a_loop_resumes_from_its_bucket(server, url):
     # A process that has used a bucket cannot fork others that use one, so these processes are not kept.
     check_weights(run_processes(resumed_from_a_bucket, 2, url, server.environment, fresh=True))
@@ -136,12 +136,12 @@ def late_weights(place):
     return loop.weights()
 
 
-@pytest.mark.parametrize("commit", [THIRD, FOURTH, FIFTH, SIXTH, SEVENTH])
+@pytest.mark.parametrize("commit", [THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH])
 def test_a_late_worker_takes_the_final_model_from_a_folder():
     assert late_weights("finished") == stored_weights(1)["folder"]
 
 
-@pytest.mark.parametrize("commit", [FOURTH, FIFTH, SIXTH, SEVENTH])
+@pytest.mark.parametrize("commit", [FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH])
 def test_a_late_worker_takes_the_final_model_from_a_server(monkeypatch):
     monkeypatch.setenv("DISTSGD_SECRET", os.urandom(32).hex())
     with closing(Server(Address("127.0.0.1", 0), Path("served").absolute())) as meeting:

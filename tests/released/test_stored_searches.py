@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from releases import SEVENTH, written_by
+from releases import EIGHTH, SEVENTH, written_by
 from searches import ARCHIVE, SEARCH, finished_runs
 from typed import said
 
@@ -14,7 +14,12 @@ import distsgd
 from distsgd.runner import experiments
 from distsgd.runner.main import main
 
-pytestmark = [pytest.mark.multiproc, pytest.mark.slow, pytest.mark.gate, pytest.mark.parametrize("commit", [SEVENTH])]
+pytestmark = [
+    pytest.mark.multiproc,
+    pytest.mark.slow,
+    pytest.mark.gate,
+    pytest.mark.parametrize("commit", [SEVENTH, EIGHTH]),
+]
 
 
 @pytest.fixture(autouse=True)
