@@ -102,8 +102,12 @@ class RowWriter:
 
     def write(self, row: Row) -> None:
         self.rows.append(row)
-        if time.monotonic() - self.flushed >= self.flush_s:
+        if self.is_due:
             self.flush()
+
+    @property
+    def is_due(self) -> bool:
+        return time.monotonic() - self.flushed >= self.flush_s
 
     def write_lines(self, lines: str) -> None:
         """Add rows that are already encoded, instead of using `write`. They wait for the next `flush`."""

@@ -29,7 +29,7 @@ POSITION = ("step", "epoch", "samples", "time_s", "clock")  # the keys of an eva
 
 
 class CachedResult(NoGradients):
-    """Replays a finished run. It replaces both the source of gradients and the evaluator."""
+    """The losses and scores of a finished run. It replaces both the source of gradients and the evaluator."""
 
     def __init__(self, rows: Sequence[Row], evaluations: Sequence[Row], gpus_per_worker: int = 1) -> None:
         self.losses = {(row["worker"], row["step"]): row["loss"] for row in rows}

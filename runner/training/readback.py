@@ -16,15 +16,19 @@ class Readback:
         self.waiting: list[tuple[Tensor | None, Use]] = []
 
     def later(self, x: Tensor | None, use: Use) -> None:
-        """Let `read` call `use` with the numbers of x, or with none. Calls keep their order."""
-        self.waiting.append((x, use))
+        """Let `read` call `use` with the numbers of x. Without an x, it only waits for the calls before it."""
+        if x is None and not self.waiting:
+            use([])
+        else:
+            self.waiting.append((x, use))
 
     def read(self) -> None:
         """Fetch all that is waiting, in one transfer."""
         waiting, self.waiting = self.waiting, []
         distinct = {id(x): x.reshape(-1) for x, _ in waiting if x is not None}
-        flat = torch.cat([*distinct.values()]).tolist() if distinct else []
-        cuts = pairwise(accumulate(map(len, distinct.values()), initial=0))
+        parts = [*distinct.values()]
+        flat = (torch.cat(parts) if parts[1:] else parts[0]).tolist() if parts else []
+        cuts = pairwise(accumulate(map(len, parts), initial=0))
         numbers = {key: flat[start:end] for key, (start, end) in zip(distinct, cuts, strict=True)}
         for x, use in waiting:
             use([] if x is None else numbers[id(x)])

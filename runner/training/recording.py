@@ -1,31 +1,27 @@
 """Records a run: rows for the steps of each worker, a row for each evaluation, and totals."""
 
 import math
-import time
-from collections.abc import Callable
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
-import torch
 from torch import Tensor
 
 from distsgd.core.clock import TimeBreakdown
 from distsgd.runner.runs.divergence import has_diverged
-from distsgd.runner.runs.files import Row, RowWriter, finite, write_json
+from distsgd.runner.runs.files import Row, RowWriter, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.stopping import Progress
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.history import History
 from distsgd.runner.training.readback import Readback
+from distsgd.runner.training.rows import COUNTERS, Blank, Lost, RowFormat, filled, track
 
-COUNTERS = ("compute_s", "wait_s", "data_s", "bytes_sent")  # a row holds their increase since the previous row
 CHECKPOINTED = (
     *("recorded", "recorded_s", "next_draw", "last_draw", "last_s", "end_s", "wait_s", "data_s"),
     *("warm_s", "warm_draw", "steady_s", "steady_draws", "suspended_s", "lost"),
 )
-SAMPLE = 100  # without `record_every`, a virtual worker writes a row every 100 steps and after each epoch
 
 
 class Recorded(Protocol):
@@ -39,53 +35,48 @@ class Recorded(Protocol):
     @property
     def step(self) -> int: ...
     @property
-    def loss(self) -> Tensor | float | None: ...
+    def loss(self) -> Tensor | None: ...
     @property
     def lr(self) -> float: ...
 
 
 class Journal:
-    """Writes rank-<process>.jsonl. Process 0 also writes evaluations.jsonl.
+    """The files of one process: rank-<process>.jsonl, and in process 0 also evaluations.jsonl.
 
     To resume, pass the `state()` of a checkpoint as `saved`. Rows written after that checkpoint are removed.
     A worker that may fail and return (`goes_on`) keeps its earlier rows, and does not own the evaluations.
+    A row may wait in `losses` until the next flush, so that the host does not wait for its device in each step.
     """
 
     def __init__(self, folder: Path, process: int, saved: Row | None = None, goes_on: bool = False) -> None:
-        kept = saved or {"rows": 0, "evaluations": 0}
-        self.rows = RowWriter(RunFolder(folder).rows_file(process), kept=kept["rows"], goes_on=goes_on)
+        kept, run = saved or {"rows": 0, "evaluations": 0}, RunFolder(folder)
+        self.rows = RowWriter(run.rows_file(process), kept=kept["rows"], goes_on=goes_on)
         self.evaluations: RowWriter | History | None = None
         if process == 0 and not goes_on:
-            self.evaluations = RowWriter(RunFolder(folder).evaluations_file, flush_s=0.0, kept=kept["evaluations"])
-        self.evaluating_file = RunFolder(folder).evaluating_file
-        self.losses, self.read_s = Readback(), -math.inf
+            self.evaluations = RowWriter(run.evaluations_file, flush_s=0.0, kept=kept["evaluations"])
+        self.evaluating_file, self.losses = run.evaluating_file, Readback()
         self.is_muted = False  # a simulation replays what is in the files already
 
-    def later(self, loss: Tensor | None, write: Callable[[list[float]], None]) -> None:
-        """Let a row wait for its loss until the next flush, so that the host does not wait for the device."""
-        self.losses.later(loss, write)
-        if time.monotonic() - self.read_s >= self.rows.flush_s:
-            self.flush()
-
-    def flush(self) -> None:
-        self.losses.read()
-        self.rows.flush()
-        self.read_s = time.monotonic()
+    def flush(self, if_due: bool = False) -> None:
+        if not if_due or self.rows.is_due:
+            self.losses.read()
+            self.rows.flush()
 
     def state(self, step: int) -> Row:
+        """Write all that is pending. Readers must see the rows of a step before its evaluation."""
         self.losses.read()
-        evaluations = 0 if self.evaluations is None else self.evaluations.size()
-        return {"rows": self.rows.size(), "evaluations": evaluations, "step": step + 1}
+        rows, evaluations = self.rows.size(), 0 if self.evaluations is None else self.evaluations.size()
+        return {"rows": rows, "evaluations": evaluations, "step": step + 1}
 
     def evaluating(self, place: Row) -> None:
         if self.evaluations is not None:
             self.flush()
             write_json(self.evaluating_file, place)
 
-    def evaluation(self, row: Row, scores: Row) -> None:
-        self.flush()  # readers must see the training rows before their evaluation
+    def evaluation(self, row: Row) -> None:
+        self.flush()
         if self.evaluations is not None:
-            self.evaluations.write({**row, **scores})
+            self.evaluations.write(row)
             self.evaluating_file.unlink(missing_ok=True)
 
     def close(self) -> None:
@@ -99,18 +90,16 @@ class Recorder:
     """Turns the counters of one worker into rows and totals. `clock` is "wall" or "virtual"."""
 
     def __init__(self, journal: Journal, config: Config, worker: Recorded, per_epoch: int, clock: str) -> None:
-        self.journal, self.worker, self.per_epoch, self.clock = journal, worker, per_epoch, clock
-        self.every, self.warmup = config.record_every, config.warmup_iterations
-        self.global_batch_size = config.global_batch_size
-        self.config = config
+        self.journal, self.worker, self.format = journal, worker, RowFormat(config, per_epoch, clock)
+        self.config, self.warmup = config, config.warmup_iterations
         self.progress = Progress()
         self.stopped_at: int | None = None  # the step of the evaluation that has ended the run early
-        self.recorded_s, self.next_draw = 0.0, self._next(0)  # the time of the last row, and the step of the next
+        self.recorded_s, self.next_draw = 0.0, self.format.next_row(0, worker.rank)  # of the last row, and the next
         self.recorded: dict[str, float] = dict.fromkeys(COUNTERS, 0)
         self.last_s, self.last_draw = 0.0, 0  # the end of the last iteration
         self.steady_s, self.steady_draws = 0.0, 0  # totals before the last resume, without warm-ups
         self.suspended_s = 0.0  # the time spent suspended before the last resume
-        self.lost: dict[str, int] = {}  # the step since which the "loss" or the "iterate" has been NaN or infinite
+        self.lost: Lost = {}
         self.warm_s: float | None = None  # the end of the warm-up
         self._begin_warm_up()
         self.is_behind = False  # the clock was not read in the last step
@@ -142,14 +131,6 @@ class Recorder:
             return self.steady_s, self.steady_draws
         return self.steady_s + self.last_s - self.warm_s, self.steady_draws + self.last_draw - self.warm_draw
 
-    def _next(self, draw: int) -> int:
-        """Return the step of the next row."""
-        if self.every is not None:
-            return draw + int(self.every)
-        epoch_end = (draw // self.per_epoch + 1) * self.per_epoch
-        offset = self.worker.rank % SAMPLE  # spreads the rows of different workers
-        return min(epoch_end, draw + SAMPLE - (draw - offset) % SAMPLE)
-
     def step(self) -> None:
         """Record a step. Call this whenever the algorithm yields. On a GPU, only a row makes the host wait."""
         draw = self.worker.step
@@ -176,34 +157,21 @@ class Recorder:
             self._write(draw)
 
     def _write(self, draw: int) -> None:
-        loss = None if self.worker.is_away else self.worker.loss
-        row: Row = {
-            "clock": self.clock,
-            "time_s": round(self.end_s, 6),
-            "worker": self.worker.rank,
-            **self._position(draw),
-            "loss": None,
-            "lr": None if loss is None else self.worker.lr,
-        }
-        totals = self._counters()
-        for counter in COUNTERS:
-            row[counter] = round(totals[counter] - self.recorded[counter], 7)
-        self.recorded, self.recorded_s, self.next_draw = totals, self.end_s, self._next(draw)
-        if self.journal.is_muted:
-            return
-        if self.clock == "virtual" and (isinstance(loss, Tensor) or self.journal.losses.waiting):
-            self.journal.later(loss if loss is None else torch.as_tensor(loss), partial(self._fill, row))
-        else:  # a real worker has just waited for its device, to read the clock
-            self._fill(row, [] if loss is None else [float(loss)])
+        totals, loss = self._counters(), None if self.worker.is_away else self.worker.loss
+        increases = [round(totals[counter] - self.recorded[counter], 7) for counter in COUNTERS]
+        self.recorded, self.recorded_s = totals, self.end_s
+        self.next_draw = self.format.next_row(draw, self.worker.rank)
+        if not self.journal.is_muted:
+            blanks = self.format.blanks(draw, [(self.worker.rank, round(self.end_s, 6), *increases)])
+            self.journal.losses.later(loss, partial(self._fill, blanks, draw, None if loss is None else self.worker.lr))
+            if self.format.clock == "wall":  # it has just waited for its device, to read the clock
+                self.journal.losses.read()
+            self.journal.flush(if_due=True)
 
-    def _fill(self, row: Row, losses: list[float]) -> None:
-        self._track_divergence("loss", row["step"], lost=not all(map(math.isfinite, losses)))
-        row["loss"] = finite(*losses) if losses else None
-        self.journal.rows.write(row)
-
-    def _position(self, draw: int | None) -> Row:
-        step = self.worker.step if draw is None else draw
-        return {"step": step, "epoch": step / self.per_epoch, "samples": step * self.global_batch_size}
+    def _fill(self, blanks: list[Blank], draw: int, lr: float | None, losses: list[float]) -> None:
+        [loss] = losses or [math.nan]
+        track(self.lost, "loss", draw, is_lost=bool(losses) and not math.isfinite(loss))
+        self.journal.rows.write_lines(filled(blanks, {self.worker.rank: loss}, lr))
 
     def _counters(self) -> dict[str, float]:
         compute_s = self.end_s - self.wait_s - self.data_s
@@ -212,35 +180,28 @@ class Recorder:
 
     def evaluating(self, draw: int | None = None) -> None:
         """Mark the start of an evaluation for the progress line."""
-        self.journal.evaluating(self._position(draw))
+        self.journal.evaluating(self.format.position(self.worker.step if draw is None else draw))
 
     def evaluation(self, scores: Row, draw: int | None = None, time_s: float | None = None) -> Row:
         """Record and return the scores, by default at the current step and time."""
-        place = self._position(draw)
-        self._track_divergence("iterate", place["step"], lost=has_diverged(scores))
-        time_s = self.end_s if time_s is None else time_s
-        self.journal.evaluation({**place, "time_s": round(time_s, 6), "clock": self.clock}, scores)
+        step = self.worker.step if draw is None else draw
+        track(self.lost, "iterate", step, is_lost=has_diverged(scores))
+        self.journal.evaluation(self.format.evaluation(step, self.end_s if time_s is None else time_s, scores))
         return scores if self.stopped_at is None else scores | {"stopped_at": self.stopped_at}
 
     def must_stop(self, scores: Row, step: int) -> bool:
         """Return whether the run ends early, with this evaluation."""
         if reason := self.progress.ending(self.config, scores):
-            self._track_divergence("growth", step, lost=reason == "growth")
+            track(self.lost, "growth", step, is_lost=reason == "growth")
             self.stopped_at = step
         return self.stopped_at is not None
-
-    def _track_divergence(self, what: str, step: int, *, lost: bool) -> None:
-        if lost:
-            self.lost.setdefault(what, step)
-        else:
-            self.lost.pop(what, None)
 
     def totals(self) -> list[float]:
         """Return this worker's row for the summary. It has NaN for an unknown time, and inf if it never diverged."""
         steady_s, draws = self._steady()
         if draws:
             iteration_s = steady_s / draws
-        elif self.clock == "wall":  # the run ended during its warm-up
+        elif self.format.clock == "wall":  # the run ended during its warm-up
             iteration_s = math.nan
         else:
             iteration_s = self.last_s / max(self.last_draw, 1)

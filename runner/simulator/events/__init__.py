@@ -6,4 +6,5 @@
 - `exchange` omits lost messages, and those of a neighbour that has been dead for `detection_s`. The method decides what
   to do.
 - Compression keeps a worker busy (`codec_clock.py`): its next message and gradient wait for it.
+- A checkpoint pauses nobody (`resuming.py`). Resuming replays the events until then without gradients.
 """

@@ -26,13 +26,17 @@ class Pipeline:
 
 
 class Encoded(Pending[None]):
+    """The end of a worker's encoding and decoding."""
+
     def describe(self) -> str:
         return "its compression"
 
 
 @dataclass(eq=False)
 class CodecClock:
-    """`x0` is the trained model, which stands for the cluster's `vector_bytes`. All workers share `pipelines`.
+    """The time that one worker spends on compression.
+
+    `x0` is the trained model, which stands for the cluster's `vector_bytes`. All workers share `pipelines`.
 
     An algorithm does not await `encode` and `decode`. So they only keep the worker busy, and its next message, its next
     gradient and the end of its step wait for that.

@@ -38,15 +38,25 @@ def counters_of(worker: VirtualWorker) -> tuple[float, float, int, float]:
     return now, split.wait_s, split.bytes_sent, worker.cluster.network.backlog_s(worker.rank, now)
 
 
-def is_steady(table: np.ndarray, cycle: int) -> bool:
-    """Return whether all cycles of (workers, steps, 4) counters take the same time and build up no backlog."""
+def cycles_of(period: int, window: int) -> list[int]:
+    """Return the numbers of steps after which times may repeat if messages do, and that a window can show."""
+    return [turn * period for turn in TURNS if 2 * turn * period <= window]
+
+
+def steady_cycle(table: np.ndarray, period: int) -> int | None:
+    """Return the fewest steps after which (workers, steps, 4) counters repeat, if they do."""
+    return next((cycle for cycle in cycles_of(period, table.shape[1] - 1) if _is_steady(table, cycle)), None)
+
+
+def _is_steady(table: np.ndarray, cycle: int) -> bool:
+    """Return whether all cycles take the same time and build up no backlog."""
     time_s, wait_s, sent, backlog_s = (table[:, cycle:] - table[:, :-cycle]).transpose(2, 0, 1)
     errors = [time_s - time_s[0, 0], wait_s - wait_s[:, :1], sent - sent[:, :1], backlog_s]
     return bool(np.abs(errors).max() <= ROUNDING * table[..., 0].max())
 
 
 class Trial:
-    """Simulates a short run, and keeps the counters of all workers after each step."""
+    """A short simulated run, with the counters of all workers after each step."""
 
     def __init__(self, config: Config, steps: int, marks: list[int]) -> None:
         simulation = Simulation(config, torch.device("cpu"), steps)
@@ -104,7 +114,7 @@ class Pace:
 
 
 class Replayed:
-    """Presents an extrapolated run to a recorder. It acts as both the worker and its clock."""
+    """A worker of an extrapolated run, as a recorder sees it. It is also its own clock."""
 
     is_away, loss, lr, suspended_s = False, None, 1.0, 0.0
 
@@ -138,16 +148,15 @@ def find(config: Config) -> Pace | None:
     while compression and 3 * window < compression.backlog * cycle:  # a shorter trial may add rounds at its end
         window *= 2
     while True:
-        periods = [turn * cycle for turn in TURNS if 2 * turn * cycle <= window]
+        periods = cycles_of(cycle, window)
         least = 3 * window  # one window to warm up, one to compare, one to finish
         steps = least + (length - least) % math.lcm(*periods)
         if GAIN * steps > length:
             return None
         cut = steps - window
         trial = Trial(config, steps, [cut, *(cut - period for period in periods)])
-        for period in periods:
-            if is_steady(trial.table[:, cut - window : cut + 1], period):
-                return Pace(trial, period, cut, (length - steps) // period)
+        if period := steady_cycle(trial.table[:, cut - window : cut + 1], cycle):
+            return Pace(trial, period, cut, (length - steps) // period)
         window *= GROWTH
 
 

@@ -59,7 +59,7 @@ def load(folder: Path) -> Saved | None:
 
 
 @dataclass(slots=True, eq=False)
-class Request:
+class GradientRequest:
     """A gradient that a worker has asked for. It has `work` unless it is replayed, or `loaded` from a checkpoint."""
 
     source: ResumableSource
@@ -81,7 +81,7 @@ class ResumableSource(Source):
 
     def __init__(self, source: Source, saved: Saved | None) -> None:
         self.source, self.replayed = source, saved
-        self.open: dict[int, Request] = {}
+        self.open: dict[int, GradientRequest] = {}
         self.begun = self.computed = 0  # the numbers of requests
         self.loss: Tensor | None = None  # any, for its type
         self.losses_read: list[float] = []
@@ -89,11 +89,11 @@ class ResumableSource(Source):
 
     def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int) -> Work:
         work = None if self.replayed else self.source.begin(x, ranks, slot, draw)
-        self.open[self.begun] = request = Request(self, (x, ranks, slot, draw), work, self.begun)
+        self.open[self.begun] = request = GradientRequest(self, (x, ranks, slot, draw), work, self.begun)
         self.begun += 1
         return request
 
-    def hand_out(self, request: Request) -> Gradients:
+    def hand_out(self, request: GradientRequest) -> Gradients:
         self.open.pop(request.number, None)
         if request.number >= self.computed:
             self.computed = self.begun
@@ -101,7 +101,7 @@ class ResumableSource(Source):
         self.loss = losses[0]
         return tuple(losses), tuple(gradients)
 
-    def _result(self, request: Request) -> Gradients:
+    def _result(self, request: GradientRequest) -> Gradients:
         if self.replayed is None:
             return request.loaded or request.work.result()  # type: ignore[union-attr]
         x, ranks, _, _ = request.arguments
@@ -188,7 +188,7 @@ class Checkpoints:
     def _heap(self) -> Heap:
         requests = [(number, each.arguments) for number, each in self.source.open.items()]
         constant = Config, Task, type(self.simulation.task.clients_at), Evaluator
-        saved_apart = Checkpoints, Source, Request, Replicas, Recorder
+        saved_apart = Checkpoints, Source, GradientRequest, Replicas, Recorder
         return heap_of((self.run, requests, self.source.computed), without=constant + saved_apart)
 
     def _save(self) -> None:

@@ -10,7 +10,7 @@ import torch
 
 from distsgd.runner.cluster import make
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.simulator.events.repetition import TURNS, WINDOW, counters_of, is_steady
+from distsgd.runner.simulator.events.repetition import WINDOW, counters_of, steady_cycle
 from distsgd.runner.simulator.events.simulation import Simulation
 from distsgd.runner.simulator.events.worker import VirtualWorker
 from distsgd.runner.simulator.stacked.trace import Step, Trace, layout_of, replay
@@ -20,7 +20,10 @@ MOST_COMPARED = 2**22  # workers times steps. A run that is not steady by then i
 
 
 class Clock:
-    """`step_at` returns a step of the trace, and trains if that is not known yet. It returns None after the last."""
+    """The virtual cluster that times a trace.
+
+    `step_at` returns a step of the trace, and trains if that is not known yet. It returns None after the last.
+    """
 
     def __init__(self, config: Config, task: Task, trace: Trace, step_at: Callable[[int], Step | None]) -> None:
         self.simulation = Simulation(config, torch.device("cpu"), like=task)
@@ -82,9 +85,7 @@ class Clock:
         steps = [self.step_at(at + self.left_out) for at in range(done - window, max(self.begun))]
         periods = range(1, window // WINDOW + 1)
         period = next((each for each in periods if steps[each:] == steps[:-each]), window)
-        table = np.stack(history, 1)
-        cycles = (turn * period for turn in TURNS if 2 * turn * period <= window)
-        return next((cycle for cycle in cycles if is_steady(table, cycle)), None)
+        return steady_cycle(np.stack(history, 1), period)
 
     def _repeated(self, cycle: list[np.ndarray], growth: np.ndarray) -> Generator[np.ndarray, None, int]:
         """Go on with a cycle while the trace does, also for the worker that is furthest ahead. Return the count."""

@@ -1,9 +1,8 @@
-"""Writes the files of stacked runs. They equal those of `recording.Recorder`, but a call covers all workers."""
+"""Records stacked runs. It counts what `recording.Recorder` does, but for all workers at once."""
 
 import math
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any
 
 import numpy as np
 import torch
@@ -17,14 +16,12 @@ from distsgd.runner.simulator import cache
 from distsgd.runner.simulator.stacked.trace import Step
 from distsgd.runner.simulator.stacked.trajectory import Outcome, Run, Trajectory
 from distsgd.runner.training.readback import Readback
-from distsgd.runner.training.recording import SAMPLE
+from distsgd.runner.training.rows import Blank, Lost, RowFormat, filled, track
 from distsgd.runner.training.summary import summarise
-
-Blank = tuple[int, str, str]  # a row without its loss and its rate: the worker, and the text before and after them
 
 
 class Timeline:
-    """Follows a clock, and prepares the rows of all runs that have it. Its arrays hold time, waiting and bytes."""
+    """The times of all runs that share a clock, and their rows without losses. Its arrays hold `counters_of`."""
 
     def __init__(
         self,
@@ -34,13 +31,13 @@ class Timeline:
         per_epoch: int,
         last: int,
     ) -> None:
-        self.config, self.steps, self.per_epoch, self.last = config, steps, per_epoch, last
+        self.config, self.steps, self.last, self.format = config, steps, last, RowFormat(config, per_epoch, "virtual")
         self.step_at, self.updates = step_at, 0  # the trace, and the position in it
         self.step, self.ranks = 0, np.arange(config.workers)
-        self.written_at = self.warm_at = 0  # the steps of the last row of all workers, and of the warm-up's end
+        self.next_rows = np.full(config.workers, self.format.next_row(0, self.ranks))
         self.now = self.end = np.zeros((config.workers, 4))  # they differ if workers settle after their last step
         self.recorded = self.now.copy()
-        self.warm_s = self.now[:, 0]
+        self.warm_s, self.warm_at = self.now[:, 0], 0  # the end of the warm-up
         self.due: list[Blank] = []
 
     def advance(self) -> None:
@@ -53,37 +50,21 @@ class Timeline:
             *_, self.end = self.now, *self.steps
         if before < self.config.warmup_iterations:
             self.warm_s, self.warm_at = self.now[:, 0], self.step
-        every = self.config.record_every
-        if self.step >= (self.written_at + every if every else (before // self.per_epoch + 1) * self.per_epoch):
-            ranks, self.written_at = self.ranks, self.step
-        else:
-            ranks = self.ranks[:0] if every else self.ranks[(self.step - self.ranks) % SAMPLE < self.step - before]
+        ranks = self.ranks[self.next_rows <= self.step]
         self.due = self._blanks(ranks, self.now) if len(ranks) else []
         if self.due:
-            self.recorded[ranks] = self.now[ranks]
+            self.recorded[ranks], self.next_rows[ranks] = self.now[ranks], self.format.next_row(self.step, ranks)
 
     def closing(self) -> list[Blank]:
         """Return the rows of a run that ends here."""
         return self._blanks(self.ranks[self.end[:, 0] > self.recorded[:, 0]], self.end)
 
-    def position(self) -> Row:
-        step = self.step
-        return {"step": step, "epoch": step / self.per_epoch, "samples": step * self.config.global_batch_size}
-
     def _blanks(self, ranks: np.ndarray, now: np.ndarray) -> list[Blank]:
         now, before = now[ranks], self.recorded[ranks]
         compute_s = (now[:, 0] - now[:, 1]) - (before[:, 0] - before[:, 1])
         wait_s, sent = now[:, 1] - before[:, 1], (now[:, 2] - before[:, 2]).round().astype(np.int64)
-        columns = ranks, now[:, 0].round(6), compute_s.round(7), wait_s.round(7), sent
-        place = ", ".join(f'"{key}": {value}' for key, value in self.position().items())
-        return [
-            (
-                rank,
-                f'{{"clock": "virtual", "time_s": {time}, "worker": {rank}, {place}, "loss": ',
-                f', "compute_s": {computed}, "wait_s": {waited}, "data_s": 0.0, "bytes_sent": {nbytes}}}\n',
-            )
-            for rank, time, computed, waited, nbytes in zip(*(each.tolist() for each in columns), strict=True)
-        ]
+        columns = ranks, now[:, 0].round(6), compute_s.round(7), wait_s.round(7), np.zeros(len(ranks)), sent
+        return self.format.blanks(self.step, zip(*(each.tolist() for each in columns), strict=True))
 
     def totals(self, diverged_at: np.ndarray) -> torch.Tensor:
         """Return what `Recorder.totals` does, for each worker."""
@@ -99,12 +80,11 @@ class Record:
     def __init__(
         self, run: Run, trajectory: Trajectory, timeline: Timeline, losses: Readback, saved: Row | None
     ) -> None:
-        (config, folder), self.losses = run, losses
-        self.config, self.folder, self.trajectory, self.timeline = config, folder, trajectory, timeline
+        (self.config, self.folder), self.trajectory, self.timeline, self.losses = run, trajectory, timeline, losses
         saved = saved or {"rows": 0, "evaluations": 0, "lost": {}}
-        self.rows = RowWriter(RunFolder(folder).rows_file(0), math.inf, saved["rows"])
-        self.evaluations = RowWriter(RunFolder(folder).evaluations_file, math.inf, saved["evaluations"])
-        self.lost: dict[int | str, int] = saved["lost"]  # since when a worker's loss or the "iterate" is not finite
+        self.rows = RowWriter(RunFolder(self.folder).rows_file(0), math.inf, saved["rows"])
+        self.evaluations = RowWriter(RunFolder(self.folder).evaluations_file, math.inf, saved["evaluations"])
+        self.lost: Lost = saved["lost"]
 
     def add(self, outcome: Outcome) -> None:
         """Record the timeline's current step, and finish the run if that is its last."""
@@ -119,30 +99,20 @@ class Record:
 
     def evaluation(self, scores: Row) -> Row:
         """Record the scores at the timeline's current step. Return them with the bytes that were sent until then."""
-        time_s, _, sent, _ = self.timeline.end.T
+        (time_s, _, sent, _), step = self.timeline.end.T, self.timeline.step
         scores = scores | {"bytes_sent": round(self.config.gpus_per_worker * sent.sum() / len(sent))}
-        self._track("iterate", has_diverged(scores), self.timeline.step)
-        place = self.timeline.position() | {"time_s": round(float(time_s.max()), 6), "clock": "virtual"}
-        self.evaluations.write(place | scores)
+        track(self.lost, "iterate", step, is_lost=has_diverged(scores))
+        self.evaluations.write(self.timeline.format.evaluation(step, float(time_s.max()), scores))
         return scores
 
     def _fill(self, blanks: list[Blank], outcome: Outcome, step: int, of_stack: list[float]) -> None:
-        losses: list[Any] = of_stack[outcome.first_row : outcome.first_row + self.config.workers]
-        if self.lost or not math.isfinite(sum(losses)):
-            for rank, _, _ in blanks:
-                self._track(rank, not math.isfinite(losses[rank]), step)
-            losses = [loss if math.isfinite(loss) else "null" for loss in losses]
-        lr = f', "lr": {outcome.lr}'
-        self.rows.write_lines("".join([f"{before}{losses[rank]}{lr}{after}" for rank, before, after in blanks]))
-
-    def _track(self, what: int | str, is_lost: bool, step: int) -> None:
-        if is_lost:
-            self.lost.setdefault(what, step)
-        else:
-            self.lost.pop(what, None)
+        losses = of_stack[outcome.first_row : outcome.first_row + self.config.workers]
+        for rank, _, _ in blanks if self.lost or not math.isfinite(sum(losses)) else ():
+            track(self.lost, rank, step, is_lost=not math.isfinite(losses[rank]))
+        self.rows.write_lines(filled(blanks, losses, outcome.lr))
 
     def _finish(self, scores: Row, ending: Row) -> None:
-        self._track("growth", bool(ending.get("has_blown_up")), self.timeline.step)
+        track(self.lost, "growth", self.timeline.step, is_lost=bool(ending.get("has_blown_up")))
         self.close()
         totals = self.timeline.totals(np.array(min(self.lost.values(), default=math.inf)))
         final = scores | {key: ending[key] for key in ("stopped_at",) if key in ending}
@@ -151,7 +121,8 @@ class Record:
             "engine": "stacked",
             "gradient_backend": self.trajectory.task.backend.name,
         }
-        write_summary(self.folder, summarise(self.config, totals, final, self.timeline.per_epoch, ending["staleness"]))
+        per_epoch = self.timeline.format.per_epoch
+        write_summary(self.folder, summarise(self.config, totals, final, per_epoch, ending["staleness"]))
         if not self.trajectory.cached:
             cache.keep(self.config, self.folder, "stacked")
 

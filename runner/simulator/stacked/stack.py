@@ -24,7 +24,7 @@ FLUSH_S = 0.25  # others can follow a run with this delay
 
 
 def train_stack(trajectories: Sequence[Trajectory], backend: Backend | None) -> None:
-    """A trajectory with a checkpoint must be alone, and have a single run."""
+    """Train and record all runs of a stack. A trajectory with a checkpoint must be alone, and have a single run."""
     (config, folder), task = trajectories[0].runs[0], trajectories[0].task
     newest = checkpoints.newest(folder)
     saved = checkpoints.load(folder, newest["step"], 0, task.replicas.problem.device) if newest else {}

@@ -17,7 +17,7 @@ Layout = tuple[tuple[int, ...], str] | float  # of a vector: its shape and type;
 
 
 class Step(NamedTuple):
-    """Equal steps take equal times, once the cluster is steady."""
+    """The calls of a method between two yields. Equal steps take equal times, once the cluster is steady."""
 
     calls: tuple[Call, ...]
     under_way: tuple[int, ...]  # the ages in steps of what has not been awaited at its end
@@ -34,7 +34,7 @@ def layout_of(x: Tensor | float) -> Layout:
 
 
 class Trace:
-    """Takes down the calls of a method. Equal steps are one object."""
+    """The steps of a method so far, and its mixing matrices. Equal steps are one object."""
 
     def __init__(self) -> None:
         self.steps: list[Step] = []

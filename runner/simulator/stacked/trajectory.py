@@ -26,7 +26,7 @@ Run = tuple[Config, Path]
 
 @dataclass(slots=True)
 class Outcome:
-    """What a step has given."""
+    """The numbers of one step of a trajectory, until they are recorded."""
 
     losses: Tensor  # of the whole stack
     first_row: int
@@ -36,7 +36,7 @@ class Outcome:
 
 
 class Trajectory(RunState):
-    """With a `cached` result, the method still runs, but only for its trace."""
+    """One training, and the runs that share it. With a `cached` result, the method runs only for its trace."""
 
     def __init__(self, runs: Sequence[Run], task: Task, rows: int, cached: CachedResult | None) -> None:
         config = task.config

@@ -13,7 +13,7 @@ from harness import SMALL, configure, run_processes
 from distsgd.runner.settings.config import freeze
 from distsgd.runner.settings.identity import identity
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.training.recording import COUNTERS
+from distsgd.runner.training.rows import COUNTERS
 from distsgd.runner.training.train import train
 
 pytestmark = pytest.mark.multiproc
