@@ -11,7 +11,7 @@ import importlib.util
 import json
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from functools import cache, lru_cache
 from importlib import metadata
 from importlib.machinery import ModuleSpec, PathFinder
@@ -22,6 +22,7 @@ import distsgd
 from distsgd import models
 from distsgd.core.conf import names
 from distsgd.core.conf.build import targets
+from distsgd.runner.configuration.own_generators import Kind, generators_of
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.settings.identity import UNKNOWN, active_groups, flat
 from distsgd.runner.settings.schema import Config
@@ -34,7 +35,6 @@ IN_EVERY_RUN = (
     "distsgd.runner.problems.quadratics",
 )
 BY_NAME = re.compile(rb"import_module|__import__")
-DRAWS = re.compile(rb"(import|from) (random|secrets|uuid)\b|(np|numpy)\.random|urandom|\.seed\(\)")
 LIBRARIES = {"torch", "torchvision", "torchaudio", "torchgen", "functorch", "triton", "numpy", "scipy", "PIL"}
 """These are never the user's code, even when they are imported from the source tree in which they were built."""
 
@@ -65,8 +65,20 @@ def of_sources(found: dict[str, Source]) -> str | None:
 def sources(config: Config) -> dict[str, Source]:
     """Return the user's modules that a run uses, and the built-in ones that it uses and that were edited."""
     edited = {name for name, digest in built_in().items() if (own := read(name)) and not own.digest.startswith(digest)}
-    followed = built_in() if edited else {}
-    waiting = [*IN_EVERY_RUN, *(name for target in _used_targets(config) for name in _with_parents(target))]
+    named = (name for target in _used_targets(config) for name in _with_parents(target))
+    found = _reached([*IN_EVERY_RUN, *named], built_in() if edited else (), config)
+    return {name: source for name, source in found.items() if name in edited or name not in built_in()}
+
+
+def sources_of(config: Config, group: str) -> dict[str, Source]:
+    """Return the modules that a group names unless they are built in, and those of the user's that they import."""
+    full = [*map(names.full, targets([config[group]]))]
+    named = [module for target in full if not _is_built_in(module := target.rpartition(".")[0])]
+    return _reached([name for module in named for name in _with_parents(module)], named, config)
+
+
+def _reached(waiting: list[str], followed: Container[str], config: Config) -> dict[str, Source]:
+    """Follow the imports from these modules, through the user's own and the `followed` ones."""
     found: dict[str, Source] = {}
     while waiting:
         name = waiting.pop()
@@ -75,7 +87,7 @@ def sources(config: Config) -> dict[str, Source]:
             waiting += _imports(name, source)
             if name not in built_in() and BY_NAME.search(source.content):
                 waiting += _imports_by_name(name, source, config)
-    return {name: source for name, source in found.items() if name in edited or name not in built_in()}
+    return found
 
 
 def edits_built_in(config: Config) -> bool:
@@ -83,10 +95,14 @@ def edits_built_in(config: Config) -> bool:
 
 
 def method_draws(config: Config) -> bool:
-    """Return whether a user's method may make random generators. Unseeded ones would differ between its workers."""
-    modules = {target.rpartition(".")[0] for target in map(names.full, targets([config.algorithm]))}
-    own = (read(name) for name in modules if not _is_built_in(name))
-    return any(source and DRAWS.search(source.content) for source in own)
+    """Return whether a user's method or schedule may make a generator without a seed, which differs by worker."""
+    return any(generators(config, group) - {Kind.GLOBAL} for group in ("algorithm", "schedule"))
+
+
+def generators(config: Config, group: str) -> set[Kind]:
+    """Return the kinds of random generators that the user's code in a group may make."""
+    used = frozenset(name for target in targets([config[group]]) for name in target.replace(":", ".").split("."))
+    return generators_of(used, tuple(each.content for each in sources_of(config, group).values()))
 
 
 def check(config: Config) -> None:

@@ -7,7 +7,7 @@ from dataclasses import replace
 import torch
 from torch import Tensor
 
-from distsgd.runner.configuration import data_fingerprint, fine_tuning, speedups
+from distsgd.runner.configuration import data_fingerprint, fine_tuning, shared_data, shared_model, speedups
 from distsgd.runner.configuration.launcher_rules import Rules, choice_of
 from distsgd.runner.data.arrays import check_range
 from distsgd.runner.data.dataset import Dataset, InMemory, has_targets
@@ -53,6 +53,9 @@ def check(config: Config, dataset: Dataset, launcher: Rules, steps: int) -> None
         raise ConfigError("batch_size", config.batch_size, problem, f"use batch_size={2 * config.batch_size} or more")
     launcher.check_model(config, trial)
     _record_corrections(config, trial, dataset)
+    if config.launcher.simulated:
+        shared_data.check(config, dataset)
+        shared_model.check(config, model, examples.as_tokens() if "token_rows" in trial.corrections else examples)
     speedups.choose(config, model, dataset, steps)
 
 
@@ -109,9 +112,13 @@ def _record_corrections(config: Config, trial: Trial, dataset: Dataset) -> None:
         applied.add("recomputed_dropout")
     if trial.has_statistics and config.ranks > 1 and config.evaluation.batch_norm == "auto":
         applied.add("mean_statistics")
+    if trial.sets_modes and config.launcher.simulated:  # a thread called train() only after an evaluation
+        applied.add("eval_mode")
+    had_ddp = config.algorithm["_target_"] == "distsgd.algorithms.allreduce.AllReduce" and not config.compression
+    if trial.has_accumulation_hooks and (config.launcher.simulated or not had_ddp or config.ranks == 1):
+        applied.add("accumulation_hooks")
     if trial.class_names and (names := getattr(dataset, "class_names", None)):
         order = order_of(trial.class_names, names)
         if order != sorted(order) if order else not config.fine_tunes:
             applied.add("class_order")
-    if new := [name for name in corrections.OF_MODEL if name in applied and name not in config.corrections]:
-        config["corrections"] = [*config.corrections, *new]
+    corrections.add(config, applied)

@@ -53,7 +53,7 @@ def resolve(composed: Composed) -> Config:
     launcher.resolve_settings(config)
     _resolve_outputs(config)
     _check_torch(config)  # this imports torch, so the quick checks come first
-    from distsgd.runner.configuration import rehearsal, repeating
+    from distsgd.runner.configuration import rehearsal, repeating, shared_method
 
     resolve_method(config)
     if config.is_analytic:
@@ -77,6 +77,8 @@ def resolve(composed: Composed) -> Config:
         tuning.check_resolved(config)
     if dataset is not None and not config.is_analytic:
         rehearsal.check(config, dataset, launcher, iterations(config, steps_per_epoch))
+    if dataset is not None and config.launcher.simulated:
+        shared_method.record_corrections(config)
     launcher.check_resolved(config)
     protection.check_connections(config)
     if config.is_elastic:

@@ -24,6 +24,16 @@ def has_own_backward(output: Tensor) -> bool:
     return any(isinstance(node, BackwardCFunction) for node in nodes(output))
 
 
+def tensor_hooks(parameter: Tensor) -> list[Any]:
+    """Return the hooks that may change a parameter's gradient."""
+    return [*(parameter._backward_hooks or {}).values(), *accumulation_hooks(parameter)]
+
+
+def accumulation_hooks(parameter: Tensor) -> list[Any]:
+    """Return the hooks that `backward` calls with a parameter's whole gradient. `torch.autograd.grad` skips them."""
+    return [*(parameter._post_accumulate_grad_hooks or {}).values()]
+
+
 def gradients(loss: Tensor, parameters: Sequence[Tensor], by_backward: bool) -> tuple[Tensor | None, ...]:
     """Return each parameter's gradient, or None. A graph that `has_own_backward` may refuse `torch.autograd.grad`."""
     if not by_backward:

@@ -21,11 +21,12 @@ from distsgd.core.torch_shortcuts import runs_again
 from distsgd.models import PRETRAINED
 from distsgd.models.layers import Dropout, set_dropout_generator
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.problems import autograd_graph, hugging_face
+from distsgd.runner.problems import autograd_graph, hugging_face, modes
 from distsgd.runner.problems.frozen import has_short_weights, keep_short
 from distsgd.runner.problems.losses import IGNORED, WithExtraLoss, cross_entropy_in_float32
 from distsgd.runner.problems.own_loss import OwnLoss
-from distsgd.runner.problems.randomness import kept_generators, seed_generators
+from distsgd.runner.problems.problem import set_buffers
+from distsgd.runner.problems.randomness import kept_generators, seed_generators, states_of_generators
 from distsgd.runner.problems.users_errors import one_line, refusing
 
 Setting = tuple[str, str]  # the key and the value that chose the model, for errors
@@ -47,6 +48,11 @@ class Examples:
     tokens: tuple[Tensor, Tensor] | None = field(compare=False)  # both inputs unchanged, if they may be token numbers
     loss: str = "null"  # the node `problem.loss`, as JSON
 
+    def as_tokens(self) -> Examples:
+        assert self.tokens is not None
+        train, test = ((rows, each[1]) for rows, each in zip(self.tokens, (self.train, self.test), strict=True))
+        return replace(self, train=train, test=test, is_standardised=False)
+
 
 class Trial(NamedTuple):
     """The results of running a model on real samples."""
@@ -59,6 +65,8 @@ class Trial(NamedTuple):
     class_names: tuple[str, ...] = ()  # what a classifier of transformers calls its outputs
     needs_two_samples: bool = False  # only known if the run trains on one sample at a time
     has_statistics: bool = False  # training changes its buffers, so they differ between workers
+    has_accumulation_hooks: bool = False
+    sets_modes: bool = False  # its own `train()` leaves a layer in eval(), which changes the output
 
 
 def make_network(node: Mapping[str, Any], shape: tuple[int, ...], classes: int, seed: int) -> nn.Module:
@@ -70,18 +78,14 @@ def make_network(node: Mapping[str, Any], shape: tuple[int, ...], classes: int, 
             base.get_submodule(name).requires_grad_(False)
     if has_short_weights(model):
         keep_short(model, lambda: _probe(model, shape))
+    modes.begin_training(model)
     return model
 
 
 def _probe(model: nn.Module, shape: tuple[int, ...]) -> None:
     """Run the model without changing it."""
-    modes = {layer: layer.training for layer in model.modules()}
-    try:
-        with kept_generators(), torch.no_grad():
-            model.eval()(blank(1, shape))
-    finally:
-        for layer, is_training in modes.items():
-            layer.training = is_training
+    with modes.evaluating(model), kept_generators(), torch.no_grad():
+        model(blank(1, shape))
 
 
 def plain_network(node: Mapping[str, Any], shape: tuple[int, ...], classes: int, seed: int) -> nn.Module:
@@ -104,8 +108,8 @@ def plain_network(node: Mapping[str, Any], shape: tuple[int, ...], classes: int,
         if not isinstance(model, nn.Module):
             raise ConfigError(*setting, f"returns a {type(model).__name__}, not a torch.nn.Module")
         if any(map(is_lazy, model.parameters())):  # lazy layers draw their weights in the first forward pass
-            _forward(model.eval(), (blank(1, shape), blank(1, shape)), setting, "the dataset")
-            model.train()
+            with modes.evaluating(model):
+                _forward(model, (blank(1, shape), blank(1, shape)), setting, "the dataset")
     return model
 
 
@@ -196,11 +200,7 @@ def _trial(frozen: str, examples: Examples, setting: Setting, dataset: Setting, 
     has_values = node.get("has_weights", True)  # a dry run may lack them
     with kept_generators():
         if examples.tokens and _looks_up(model.eval(), examples.tokens[0]):
-            train, test = (
-                (rows, each[1]) for rows, each in zip(examples.tokens, (examples.train, examples.test), strict=True)
-            )
-            examples = replace(examples, train=train, test=test, is_standardised=False)
-            applies["token_rows"] = True
+            examples, applies["token_rows"] = examples.as_tokens(), True
         _checked_loss(model.eval(), examples, setting, dataset)
         if own := _own_loss(examples):
             with torch.no_grad():
@@ -226,11 +226,28 @@ def _trial(frozen: str, examples: Examples, setting: Setting, dataset: Setting, 
         has_dropout = any(isinstance(each, nn.Dropout | Dropout) for each in model.modules())
         has_state = bool(draws or [*model.buffers()] or has_dropout)
         needs_two = one_at_a_time and has_state and _needs_two_samples(model, examples.train[0])
+        has_statistics = _has_statistics(model, buffers)
+        sets_modes, applies["eval_mode"] = modes.what_matters(model, lambda: _output(model, examples.train))
     size, trained = (sum(parameter.nbytes for parameter in each) for each in (model.parameters(), memory))
     corrections = tuple(name for name in applies if applies[name])
     names = hugging_face.class_names(model) if len(shape) > 1 else ()
     found = size, changed, trained, corrections, draws and recomputes, names, needs_two
-    return Trial(*found, _has_statistics(model, buffers))
+    return Trial(*found, has_statistics, any(map(autograd_graph.accumulation_hooks, memory)), sets_modes)
+
+
+def _output(model: nn.Module, batch: Batch) -> object:
+    """Return a value that tells whether a forward pass has computed or drawn something else."""
+    seed_generators(0, "trial")
+    set_dropout_generator(model, torch.default_generator)
+    buffers = {name: buffer.clone() for name, buffer in model.named_buffers()}
+    try:
+        output = _forward(model, batch, ("", ""), "")
+    except ConfigError:
+        return None
+    finally:
+        set_buffers(model, buffers)
+    logits = output[0] if isinstance(output, WithExtraLoss) else output
+    return repr(float(logits.detach().double().square().sum())), states_of_generators()
 
 
 def _own_loss(examples: Examples) -> OwnLoss | None:

@@ -25,15 +25,15 @@ class OwnLoss:
 
     def __init__(self, node: Mapping[str, Any]) -> None:
         self.node, self.name = node, str(node.get("_target_"))
-        self._call: Callable[..., Any] = locate(node.get("_target_"), KEY)
-        if inspect.isclass(self._call):
+        self.call: Callable[..., Any] = locate(node.get("_target_"), KEY)
+        if inspect.isclass(self.call):
             with refusing(KEY, self.name, "cannot be built"):
-                self._call = build(node, KEY)
+                self.call = build(node, KEY)
         else:
             options = {name: value for name, value in node.items() if name != "_target_"}
-            check_options(self._call, options, KEY, 2, ["parameters"])
-            self._call = partial(self._call, **options)
-        call = self._call
+            check_options(self.call, options, KEY, 2, ["parameters"])
+            self.call = partial(self.call, **options)
+        call = self.call
         if isinstance(call, nn.Module):
             problem, remedy = "has parameters, which would not be trained", "move them into the model"
             require(not any(each.requires_grad for each in call.parameters()), KEY, self.name, problem, remedy)
@@ -43,8 +43,8 @@ class OwnLoss:
     def to(self, device: torch.device, dtype: torch.dtype) -> OwnLoss:
         """Return another instance, whose buffers are on this device."""
         other = OwnLoss(self.node)
-        if isinstance(other._call, nn.Module):
-            other._call.to(device, dtype)
+        if isinstance(other.call, nn.Module):
+            other.call.to(device, dtype)
         return other
 
     def __call__(self, outputs: Tensor, targets: Tensor, parameters: Sequence[Tensor]) -> Tensor:
@@ -54,7 +54,7 @@ class OwnLoss:
             targets = targets.to(outputs.dtype)
             if self.name.startswith("torch.") and outputs.shape == (*targets.shape, 1):  # these would broadcast
                 targets = targets[..., None]
-        loss = self._call(outputs, targets, **({"parameters": [*parameters]} if self.takes_parameters else {}))
+        loss = self.call(outputs, targets, **({"parameters": [*parameters]} if self.takes_parameters else {}))
         require(isinstance(loss, Tensor), KEY, self.name, f"returns a {type(loss).__name__}", "return a tensor")
         mean: Tensor = loss.mean()
         return mean

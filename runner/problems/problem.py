@@ -15,7 +15,7 @@ from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.algorithms.compression.scattered import Scattered, overlapping
 from distsgd.core.layers import Layer
-from distsgd.core.torch_shortcuts import runs_again
+from distsgd.core.torch_shortcuts import runs_again, set_buffer
 from distsgd.models.layers import dropout_layers
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.problems import autograd_graph, frozen
@@ -100,6 +100,7 @@ class Problem:
         self.draws: bool | None = None  # whether the model uses torch's global generator; known after one gradient
         self._recomputes = True if compile or self.device.type != "cpu" else None  # on a CPU, one gradient tells
         self._has_own_backward: bool | None = False if compile else None
+        self._needs_backward = any(map(autograd_graph.accumulation_hooks, self.parameters))
         self._takes_targets = getattr(model, "takes_targets", False)  # see `hugging_face.make_trainable`
         self.autocast = None if autocast is None else getattr(torch, autocast)
         self.forward: nn.Module = cast("nn.Module", torch.compile(self.model)) if compile else self.model
@@ -178,12 +179,16 @@ class Problem:
 
     def take_gradient(self) -> Scattered:
         """Remove the gradient that `backward` left in the parameters, and return it without a copy."""
-        gradients = self._each_flat(self._complete([parameter.grad for parameter in self.parameters]))
-        for parameter in self.parameters:
-            parameter.grad = None
+        gradients = self._each_flat(self._take_gradients())
         for index in overlapping(gradients):
             gradients[index] = gradients[index].clone()
         return Scattered(gradients)
+
+    def _take_gradients(self) -> Sequence[Tensor]:
+        gradients = self._complete([parameter.grad for parameter in self.parameters])
+        for parameter in self.parameters:
+            parameter.grad = None
+        return gradients
 
     def _complete(self, gradients: Sequence[Tensor | None]) -> Sequence[Tensor]:
         for name, g in zip(self.names, gradients, strict=True):
@@ -245,6 +250,8 @@ class Problem:
         self, batch: tuple[Tensor, Tensor], key: tuple[int, ...] | None
     ) -> tuple[Tensor, Sequence[Tensor]]:
         """Return the loss and each parameter's gradient, at their present values. Without a key, nothing is seeded."""
+        if self._needs_backward:
+            return self._passes(batch, key, None, Tensor.backward), self._take_gradients()
         pieces: Sequence[Tensor] = ()
 
         def add(loss: Tensor) -> None:
@@ -353,12 +360,12 @@ class Problem:
     def recalibrate(self, x: Tensor, batches: Iterable[tuple[Tensor, Tensor]]) -> None:
         """Set the BatchNorm statistics to their plain mean over forward passes of `batches` at x."""
         self.look_at(x)
-        norms = [m for m in self.model.modules() if isinstance(m, nn.modules.batchnorm._BatchNorm)]
+        self._set_training(True)
+        norms = [m for m in self.model.modules() if isinstance(m, nn.modules.batchnorm._BatchNorm) and m.training]
         momenta = [norm.momentum for norm in norms]
         for norm in norms:
             norm.reset_running_stats()
             norm.momentum = None  # torch's spelling of a cumulative mean
-        self._set_training(True)
         with self._seeded((-1,)):
             for images, _ in batches:
                 self._logits(images, self.model)
@@ -406,6 +413,13 @@ class Problem:
 
 def copied(buffers: dict[str, Tensor]) -> dict[str, Tensor]:
     return {name: buffer.clone() for name, buffer in buffers.items()}
+
+
+def set_buffers(model: nn.Module, buffers: dict[str, Tensor]) -> None:
+    layers = dict(model.named_modules())
+    for name, buffer in buffers.items():
+        path, _, leaf = name.rpartition(".")
+        set_buffer(layers[path], leaf, buffer)
 
 
 def make_problem(config: Config, model: nn.Module, device: torch.device | str) -> Problem:

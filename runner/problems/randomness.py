@@ -12,7 +12,7 @@ import pickle
 import random
 import threading
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, cast
 
 from distsgd.core.seeds import stream_seed
 
@@ -69,15 +69,53 @@ def states_of_generators() -> object:
 
 def seed_generators(seed: int, purpose: str, *keys: int) -> None:
     """Seed the global generators of Python, NumPy and torch, because a user's code may draw from any of them."""
+    import torch
+
+    _seed_on_cpu(number := stream_seed(seed, purpose, *keys))
+    if torch.cuda.device_count():  # otherwise torch takes 3 ms to note the seed for later
+        torch.cuda.manual_seed_all(number)
+
+
+def _seed_on_cpu(number: int) -> None:
     import numpy as np
     import torch
 
-    number = stream_seed(seed, purpose, *keys)
     random.seed(number)
     np.random.seed(number % 2**32)
     torch.default_generator.manual_seed(number)
-    if torch.cuda.device_count():  # otherwise torch takes 3 ms to note the seed for later
-        torch.cuda.manual_seed_all(number)
+
+
+class ProcessGenerators:
+    """The global generators of each simulated process, which begin as those of a real process do.
+
+    Only one thread can have them at a time. So a part of the run, such as "model", should go without them once
+    `is_needed` says that it has drawn nothing.
+    """
+
+    def __init__(self, seed: int) -> None:
+        self.seed = seed
+        self.states: dict[int, tuple[Any, ...]] = {}  # by rank. A checkpoint can hold them
+        self.is_needed: dict[str, bool] = {}  # by part
+
+    @contextlib.contextmanager
+    def of(self, rank: int, part: str) -> Iterator[None]:
+        import numpy as np
+        import torch
+
+        with _GLOBAL_GENERATOR, kept_generators():
+            if rank in self.states:
+                of_python, (kind, key, *rest), of_torch = self.states[rank]
+                random.setstate(of_python)
+                np.random.set_state((kind, np.array(key, np.uint32), *rest))
+                torch.set_rng_state(of_torch.cpu())
+            else:
+                _seed_on_cpu(stream_seed(self.seed, "global generators", rank))
+            before = None if self.is_needed.get(part) else states_of_generators()
+            yield
+            self.is_needed[part] = before is None or before != states_of_generators()
+            if self.is_needed[part]:
+                kind, key, *rest = cast("tuple[Any, ...]", np.random.get_state())
+                self.states[rank] = random.getstate(), (kind, key.tolist(), *rest), torch.get_rng_state()
 
 
 def uniform(seed: int, purpose: str, key: int | Tensor, *keys: int | Tensor) -> Tensor:

@@ -8,12 +8,12 @@ the content of data files goes into OF_DATA, and a dataset lists those that appl
 """
 
 import copy
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from dataclasses import dataclass
 from typing import Any
 
 from distsgd.core.conf.build import targets
-from distsgd.runner.settings.schema import Settings
+from distsgd.runner.settings.schema import Config, Settings
 
 
 @dataclass(frozen=True)
@@ -132,13 +132,23 @@ OF_MODEL = {
     "class_order": "the classifier's outputs were taken for other classes than its config.json says",
     "token_rows": "rows of token numbers were standardised before the model looked them up",
     "mean_statistics": "the mean model was scored with worker 0's BatchNorm statistics",
+    "eval_mode": "a part of the model that belongs in eval() was trained in training mode",
+    "accumulation_hooks": "the hooks of register_post_accumulate_grad_hook were left out",
+    "copied_model": "the simulator trained a copy of the model, which lacked its hooks or closures",
+    "shared_generators": "virtual workers shared a random generator that each real process has for itself",
 }
-"""These depend on the model, and are found when it is tried before the launch."""
+"""These depend on the model or on a user's method, and are found when they are tried before the launch."""
 
 
 def concerning(config: Settings) -> list[str]:
     """Return the names of the corrections that apply to a run."""
     return [each.name for each in CORRECTIONS if each.concerns(config)]
+
+
+def add(config: Config, found: Container[str]) -> None:
+    """Record those of OF_MODEL that were found to apply."""
+    if new := [name for name in OF_MODEL if name in found and name not in config.corrections]:
+        config["corrections"] = [*config.corrections, *new]
 
 
 def wrong(names: list[str]) -> str:

@@ -87,7 +87,11 @@ def _may_stack(config: Config) -> bool:
 
 
 def _why_events(task: Task) -> str | None:
-    return "the method's file uses random or numpy.random" if code_fingerprint.method_draws(task.config) else None
+    return (
+        "the method makes a random generator that may have no seed"
+        if code_fingerprint.method_draws(task.config)
+        else None
+    )
 
 
 def _described(error: Exception, config: Config) -> str:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from contextlib import closing
 from functools import partial
+from itertools import starmap
 
 import torch
 
 from distsgd.core.resources import cores
 from distsgd.runner.configuration.factories import make_sampler, make_task, problem_on
+from distsgd.runner.configuration.shared_data import batches_draw
 from distsgd.runner.data.clients import Shards
 from distsgd.runner.data.dataset import Batch, Batches, Dataset
 from distsgd.runner.data.sampling import Sampler
@@ -44,7 +46,8 @@ class Task:
 
     def make_batches(self) -> list[Batches]:
         """Return the training mini-batches of each rank."""
-        return [self.dataset.batches(self.sampler, rank, self.config.seed) for rank in range(self.config.ranks)]
+        every = [self.dataset.batches(self.sampler, rank, self.config.seed) for rank in range(self.config.ranks)]
+        return [*starmap(self.replicas.drawing, enumerate(every))] if batches_draw(self._on_host) else every
 
     @property
     def backend(self) -> Backend:

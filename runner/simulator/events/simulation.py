@@ -1,6 +1,5 @@
 """Runs all workers of a virtual cluster in this process."""
 
-import copy
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable
 from functools import partial
@@ -133,7 +132,7 @@ class Simulation:
             plan = [each for each in plan if each.what in ("pauses", "resumes")]
 
         def copy_for(member: VirtualWorker) -> Any:
-            self.algorithms[member.rank] = copy.deepcopy(self.algorithm)
+            self.algorithms[member.rank] = make_algorithm(self.config)
             return self.algorithms[member.rank]
 
         def start(worker: VirtualWorker) -> None:

@@ -4,7 +4,10 @@ import copy
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, TypeVar
 
 import torch
 from torch import Tensor
@@ -12,16 +15,29 @@ from torch import Tensor
 from distsgd.algorithms.worker import Vector
 from distsgd.core.member import Buffers
 from distsgd.core.torch_shortcuts import get_buffer, set_buffer
-from distsgd.runner.data.dataset import Batch
+from distsgd.runner.data.dataset import Batch, Batches
 from distsgd.runner.problems.problem import Problem, copied
-from distsgd.runner.problems.randomness import seeded_torch
+from distsgd.runner.problems.randomness import ProcessGenerators, seeded_torch
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
 
 
+@dataclass
+class _Drawing:
+    batches: Batches
+    generators: Callable[[], AbstractContextManager[None]]
+
+    def __call__(self, draw: int) -> Batch:
+        with self.generators():
+            return self.batches(draw)
+
+    def close(self) -> None:
+        self.batches.close()
+
+
 class Replicas:
-    """One copy of the problem per thread, and one set of buffers (BatchNorm statistics) per rank.
+    """One copy of the problem per thread, and for each rank its buffers (BatchNorm statistics) and global generators.
 
     `build` makes a thread's copy as a real process makes its own, because `deepcopy` would lose hooks and closures.
     `threads_per_worker` affects rounding. Torch sets it per thread, so the pool's threads and the caller all get it.
@@ -35,7 +51,8 @@ class Replicas:
         initial = dict(problem.model.named_buffers())
         self.buffers: list[Buffers] = [copied(initial) for _ in range(ranks)] if initial else []
         torch.set_num_threads(threads_per_worker)
-        self._local = threading.local()
+        self._local, self.generators = threading.local(), ProcessGenerators(problem.seed)
+        self._draws: dict[int, bool | None] = {}  # each process finds out `Problem.draws` in its own first gradient
         self.pool = ThreadPoolExecutor(threads, "gradients", torch.set_num_threads, (threads_per_worker,))
 
     def map(self, function: Callable[[Item], Result], items: Sequence[Item]) -> list[Result]:
@@ -66,9 +83,26 @@ class Replicas:
     def gradient(self, rank: int, x: Vector, batch: Batch, key: tuple[int, ...]) -> tuple[Tensor, Vector]:
         """Return a rank's loss and gradient, bit for bit as a real process does. `key` seeds the dropout masks."""
         buffers = self.buffers[rank] if self.buffers else {}
-        result = self.holding(buffers).gradient(x, batch, key)
+        problem = self.holding(buffers)
+        if self.generators.is_needed.get("model", True):
+            with self.generators.of(rank, "model"):
+                problem.draws = self._draws.get(rank)
+                result = problem.gradient(x, batch, key)
+                self._draws[rank] = problem.draws
+        else:
+            result = problem.gradient(x, batch, key)
         self.take_back(buffers)
         return result
+
+    def drawing(self, rank: int, batches: Batches) -> Batches:
+        """Let a user's batches draw from the global generators of their own process."""
+        return _Drawing(batches, partial(self.generators.of, rank, "data"))
+
+    def save_generators(self) -> dict[str, Any]:
+        return {"states": dict(self.generators.states), "draws": dict(self._draws)}
+
+    def load_generators(self, saved: dict[str, Any]) -> None:
+        self.generators.states, self._draws = saved["states"], saved["draws"]
 
     def take_back(self, buffers: Buffers) -> None:
         """Update `buffers` after a pass, because the network may have replaced them with new tensors."""

@@ -1,9 +1,8 @@
 """Runs a method once for all workers of several trajectories, without a clock. It goes only as far as it is asked."""
 
 import math
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Sequence
-from itertools import zip_longest
 from typing import Any, cast
 
 import torch
@@ -19,6 +18,8 @@ from distsgd.core.survival import methods_in, only_descends, steps_in_place
 from distsgd.runner.cluster import make
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.graphs import make_graph
+from distsgd.runner.configuration.hidden_state import Found, changed, state_in
+from distsgd.runner.configuration.shared_method import instances_differ
 from distsgd.runner.problems.randomness import states_of_generators
 from distsgd.runner.runs import own_values
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
@@ -49,12 +50,16 @@ class Training:
         uses = steps_in_place(self.algorithm), only_descends(self.algorithm)
         self.evaluated = EvaluationSteps.of(config.evaluation.every, per_epoch, config.epochs)
         self.plan = Plan(make.workers_per_node(config), *length, graph, backend, *uses, self.evaluated.is_reached)
-        self.has_ended, self._attributes = False, _attributes(self.algorithm)
+        if instances_differ(config):
+            raise NotStackableError("each instance of the method is different, so each worker needs its own")
+        self.has_ended, self._unsaved = False, {each: self._unsaved_state(each) for each in trajectories}
         self._final: tuple[Tensor, Tensor | None] | None = None
         self._generators = states_of_generators()
         if saved:
             self.trace.load(saved["script"])
             trajectories[0].load(saved["course"])
+            if "generators" in saved:
+                trajectories[0].replicas.load_generators(saved["generators"])
         self._begin(trajectories, saved and saved["method"])
 
     def score_start(self) -> list[Row]:
@@ -171,16 +176,30 @@ class Training:
         if 0 < len(busy) <= math.floor(LEAST_BUSY * len(self.trajectories)) and (method := self._method(busy)):
             self._begin([self.trajectories[run] for run in busy], method)
 
-    def _has_state_in_one_place(self) -> bool:
-        pairs = zip_longest(self._attributes, _attributes(self.algorithm), fillvalue=(None, -1))
-        is_unchanged = all(old is new and length == now for (old, length), (new, now) in pairs)
+    def _unsaved_state(self, trajectory: Trajectory) -> Found:
+        """Return what the method and a user's optimizer and schedule hold besides that which a checkpoint saves."""
+        roots: dict[str, object] = {f"method {number}": each for number, each in enumerate(methods_in(self.algorithm))}
+        saved: list[object] = []
+        for number, each in enumerate(trajectory.optimizers):
+            optimizer, schedule = each.optimizer, getattr(each.scheduler, "factor", None)
+            if not _is_built_in(optimizer):
+                saves_itself = type(optimizer).state_dict is not torch.optim.Optimizer.state_dict
+                roots[f"optimizer {number}"] = type(optimizer) if saves_itself else optimizer
+                saved += optimizer.state, optimizer.param_groups, *optimizer.param_groups
+            if schedule is not None and not _is_built_in(schedule):
+                roots[f"schedule {number}"] = schedule
+        return state_in(roots, saved)
+
+    def _has_state_in_one_place(self, runs: list[int]) -> bool:
+        trajectories = (self.trajectories[run] for run in runs)
+        is_unchanged = not any(changed(self._unsaved[each], self._unsaved_state(each)) for each in trajectories)
         return is_unchanged and type(self.algorithm).run is Stepwise.run
 
     def _method(self, runs: list[int]) -> dict[str, Any] | None:
         """Return the method's state in these runs, or None if it cannot be copied."""
         worker = self.worker
         try:
-            state = (encode(worker.state), worker.recorded) if self._has_state_in_one_place() else None
+            state = (encode(worker.state), worker.recorded) if self._has_state_in_one_place(runs) else None
         except TypeError:
             state = None
         tensors = [each for each in tree_leaves(state) if isinstance(each, Tensor)]
@@ -211,17 +230,16 @@ class Training:
             return None
         if not (method := self._method([self.trajectories.index(trajectory)])):
             return None
-        return {"method": method, "course": trajectory.save(), "script": self.trace.save()}
+        generators = trajectory.replicas.save_generators()
+        return {"method": method, "course": trajectory.save(), "script": self.trace.save(), "generators": generators}
+
+
+def _is_built_in(part: object) -> bool:
+    return type(part).__module__.startswith(("torch.", "distsgd.runner."))
 
 
 def _place(x: Tensor) -> object:
     return x.data_ptr(), x.shape, x.stride()
-
-
-def _attributes(algorithm: Any) -> list[tuple[object, int]]:
-    """Return each attribute of a method, with its length if it has one."""
-    every = (each for part in methods_in(algorithm) for each in vars(part).values())
-    return [(each, len(each) if isinstance(each, list | dict | set | deque) else 0) for each in every]
 
 
 def _steps_alone(algorithm: Any, s: Any) -> int:

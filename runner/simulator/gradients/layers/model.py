@@ -1,6 +1,7 @@
 """The gradients and scores of k copies of a problem's model, and the test of whether a model can be stacked."""
 
 import copy
+import inspect
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property
@@ -8,6 +9,7 @@ from functools import cached_property
 import torch
 from torch import Tensor, nn
 
+from distsgd.runner.problems.autograd_graph import tensor_hooks
 from distsgd.runner.problems.problem import Problem
 from distsgd.runner.problems.randomness import kept_generators, seeded_torch
 from distsgd.runner.simulator.gradients.layers import layers
@@ -158,6 +160,7 @@ def _stack(problem: Problem, batch: tuple[Tensor, Tensor]) -> StackedModel:
     require(type(batch) is tuple and not is_text, "the samples are text")
     require(all(each.requires_grad for each in problem.model.parameters()), "a parameter is frozen")
     require(not has_hooks(problem.model), "the model has hooks")
+    require(not _has_closures(problem.model), "a closure of the model uses its layers")
     kernels = sum(each.numel() for each in problem.parameters if each.dim() == 4)
     require(kernels <= LARGEST_CONVOLUTIONS, "the model is too large to gain")
     with as_obstacle("the model cannot be traced", Exception):  # a user's code can raise anything
@@ -171,10 +174,14 @@ def _stack(problem: Problem, batch: tuple[Tensor, Tensor]) -> StackedModel:
 def has_hooks(model: nn.Module) -> bool:
     owners = [*model.modules(), nn.modules.module]  # torch keeps the hooks for all modules in that file
     hooks = [each for owner in owners for name, each in vars(owner).items() if name.endswith("_hooks")]
-    for parameter in model.parameters():
-        with parameter.register_hook(lambda _: None) as handle:  # the only public way to a tensor's hooks
-            hooks.append(len(handle.hooks_dict_ref()) > 1)
-    return any(hooks)
+    return any(hooks) or any(map(tensor_hooks, model.parameters()))
+
+
+def _has_closures(model: nn.Module) -> bool:
+    """Return whether a function in an attribute has captured a layer. In a copy, it would still use the original."""
+    functions = [each for layer in model.modules() for each in vars(layer).values() if inspect.isfunction(each)]
+    captured = [value for each in functions for value in inspect.getclosurevars(each).nonlocals.values()]
+    return any(isinstance(each, nn.Module) for each in captured)
 
 
 def _compare(stacked: StackedModel, twin: nn.Module, like: Problem, batch: tuple[Tensor, Tensor]) -> None:

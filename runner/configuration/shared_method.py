@@ -1,0 +1,36 @@
+"""Find out whether the virtual workers of a run can share one instance of a user's method."""
+
+import re
+
+from distsgd.core.conf.build import targets
+from distsgd.runner.configuration import code_fingerprint
+from distsgd.runner.configuration.factories import make_algorithm
+from distsgd.runner.configuration.hidden_state import state_in
+from distsgd.runner.configuration.own_generators import Kind
+from distsgd.runner.problems.randomness import kept_generators
+from distsgd.runner.settings import corrections
+from distsgd.runner.settings.schema import Config
+
+HAD_EVENTS = re.compile(rb"(import|from) (random|secrets|uuid)\b|(np|numpy)\.random|urandom|\.seed\(\)")
+"""Release b3b8ba42 gave a method the event engine if its own file matched this."""
+
+
+def instances_differ(config: Config) -> bool:
+    """Return whether each process would build another method, because building it draws random numbers."""
+    if not code_fingerprint.sources_of(config, "algorithm"):
+        return False
+    with kept_generators():
+        one, other = make_algorithm(config), make_algorithm(config)
+    return state_in({"self": one}) != state_in({"self": other})
+
+
+def record_corrections(config: Config) -> None:
+    """A stack shared what an unseeded generator drew, and the event engine shared a module's seeded generator."""
+    own = code_fingerprint.sources_of(config, "algorithm")
+    kinds = code_fingerprint.generators(config, "algorithm")
+    named = {target.rpartition(".")[0] for target in targets([config.algorithm])}
+    had_events = any(HAD_EVENTS.search(own[name].content) for name in named & own.keys())
+    has_moved = kinds == {Kind.GLOBAL} if had_events else bool(kinds - {Kind.GLOBAL})
+    may_stack = config.problem.batched and not config.asynchronous
+    if config.workers > 1 and ((has_moved and may_stack) or instances_differ(config)):
+        corrections.add(config, ["shared_generators"])

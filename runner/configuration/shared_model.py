@@ -1,0 +1,108 @@
+"""Try whether virtual workers can share a user's model and loss. Each has only its own parameters and buffers."""
+
+import copy
+import json
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor
+
+from distsgd.models import PRETRAINED
+from distsgd.runner.configuration.hidden_state import Found, changed, state_in
+from distsgd.runner.configuration.launcher_rules import choice_of
+from distsgd.runner.errors import ConfigError, require
+from distsgd.runner.problems.autograd_graph import tensor_hooks
+from distsgd.runner.problems.network import Batch, Examples, make_network
+from distsgd.runner.problems.own_loss import KEY, OwnLoss
+from distsgd.runner.problems.problem import Problem, copied, set_buffers
+from distsgd.runner.problems.randomness import kept_generators, seed_generators, states_of_generators
+from distsgd.runner.settings import corrections
+from distsgd.runner.settings.schema import Config
+
+TRUSTED = ("distsgd.models.", "torchvision.", PRETRAINED)
+REMEDY = "keep changing values in a buffer of the model (self.register_buffer), draw from torch's global generator"
+
+
+class Findings(NamedTuple):
+    state: str | None  # the path of a value that carries over from one pass to the next
+    is_built_alike: bool  # two instances compute the same
+    needs_building: bool  # a deep copy computes something else
+    is_global: bool  # its function returns the same layers at each call, so it can only be copied
+    draws_unseeded: bool  # from generators that are not seeded for each batch
+
+
+def check(config: Config, model: Mapping[str, Any], examples: Examples) -> None:
+    """Refuse what would make the simulator's results differ from those of real processes."""
+    if model["_target_"].startswith(TRUSTED) and not config.problem.loss:
+        return
+    found, setting = _findings(json.dumps(model), examples), choice_of(config, "model")
+    if found.state:
+        if found.state.startswith("loss") and config.problem.loss:
+            setting = KEY, config.problem.loss["_target_"]
+        problem = f"changes {found.state} while it trains, and virtual workers would share that"
+        raise ConfigError(*setting, problem, f"{REMEDY}, or use launcher=local")
+    problem = "computes something else each time that it is built, so the result would depend on the threads"
+    require(found.is_built_alike, *setting, problem, "give its random numbers a seed, as in default_rng(0)")
+    problem = "returns the same layers at each call, and copies of them would lose their hooks or closures"
+    require(not (found.is_global and found.needs_building), *setting, problem, "create all layers inside the function")
+    applies = {"copied_model": found.needs_building, "shared_generators": found.draws_unseeded}
+    corrections.add(config, [name for name in applies if applies[name]])
+
+
+class _Instance:
+    """A model with its loss. Like a virtual worker, each pass brings its own parameters and buffers."""
+
+    def __init__(self, problem: Problem) -> None:
+        self.problem, self.buffers = problem, copied(dict(problem.model.named_buffers()))
+        self.has_drawn = False
+
+    def results(self, x: Tensor, batch: Batch) -> Tensor:
+        """Return the score, the loss and the gradient."""
+        problem = self.problem
+        set_buffers(problem.model, copied(self.buffers))
+        seed_generators(0, "trial")
+        score, before = problem.evaluate(x.clone(), [(batch[0].clone(), batch[1])]), states_of_generators()
+        loss, g = problem.gradient(x.clone(), (batch[0].clone(), batch[1]))
+        self.has_drawn |= before != states_of_generators()
+        return torch.cat([g.new_tensor([score.loss, float(loss)]), g])
+
+    def state(self) -> Found:
+        loss = self.problem.own_loss
+        return state_in({"model": self.problem.model, "loss": loss and loss.call})
+
+
+def _agree(one: Tensor, other: Tensor) -> bool:
+    return torch.allclose(one, other, rtol=1e-6, atol=1e-9, equal_nan=True)
+
+
+@lru_cache(maxsize=16)
+def _findings(frozen: str, examples: Examples) -> Findings:
+    """A cache may change in a pass, but then the results are those of a new instance, and a repetition changes none."""
+
+    def build() -> _Instance:
+        model, loss = make_network(json.loads(frozen), examples.shape, examples.classes, 0), json.loads(examples.loss)
+        return _Instance(Problem(model, own_loss=loss and OwnLoss(loss)))
+
+    new, used, batch = build(), build(), examples.train
+    with kept_generators():
+        seed_generators(0, "trial")
+        x = new.problem.x0 * (1 + 0.1 * torch.rand_like(new.problem.x0))
+        try:
+            of_copy = copy.deepcopy(new).results(x, batch)
+        except Exception:  # a user's code can raise anything
+            of_copy = None
+        expected, at_first = new.results(x, batch), used.state()
+        used.results(new.problem.x0, (batch[0][[0, 0]], batch[1][[0, 0]]))
+        once, before = used.results(x, batch), used.state()
+        twice, after = used.results(x, batch), used.state()
+    new.problem.look_at(new.problem.x0)  # the next instance may have the same layers
+    set_buffers(new.problem.model, new.buffers)
+    repeats = _agree(once, twice)  # otherwise it draws fresh noise, which needs no state
+    remembers = repeats and not _agree(once, expected)
+    is_global = new.problem.shares_layers_with(used.problem)
+    has_hooks = any(map(tensor_hooks, new.problem.parameters))
+    copy_differs = is_global if of_copy is None else repeats and not _agree(of_copy, expected)
+    state = changed(before, after) or (changed(at_first, before) if remembers else None)
+    return Findings(state, not remembers, has_hooks or copy_differs, is_global, used.has_drawn)
