@@ -32,7 +32,7 @@ FOLDERS += " algorithms models runner"
 PRIVATE = re.compile(r"_[A-Za-z]\w*|__dynamo\w+")
 OPTIONAL = {  # the code has a fallback for these, or only recognizes them. An owner has the name, or its source does
     "torch": "_fused_sgd_ _foreach_mul_ _dynamo _inductor",
-    "torch._C": "_is_cow_tensor _storage_Use_Count",
+    "torch._C": "_is_cow_tensor _storage_Use_Count _data_address _construct_storage_from_data_pointer",
     "torch.ops.mkldnn": "_linear_pointwise",
     "torch._C._autograd": "_top_saved_tensors_default_hooks",
     "torch._C._functions.MulBackward0": "_input_metadata _saved_self _saved_other",
@@ -68,7 +68,7 @@ NOT_TORCHS = """
     _make _metrics _total_train_tokens _buffered_inputs _on_before_batch_transfer _DataLoaderIterDataFetcher _Batches
     _FabricModule _save_distributed_checkpoint _n_gpu _raw_saved_ _Count _inst _Replaced _Listing
     _total_loss_scalar _globalstep_last_logged _current_fx_name _metric_attributes _initialized
-    _reductions _update_count _computed _forward_cache _to_sync
+    _reductions _update_count _computed _forward_cache _to_sync _lru_cache_wrapper _abc_
 """
 NOT_TORCHS += " ".join(f"{each.needed} {each.needed_for_elastic}".replace(".", " ") for each in SUPPORTED.values())
 ENTRIES = [

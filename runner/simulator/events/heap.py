@@ -8,7 +8,7 @@ import logging
 import random
 import weakref
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from types import AsyncGeneratorType, CodeType, CoroutineType, FrameType, FunctionType, GeneratorType, ModuleType
 from typing import Any, NamedTuple
 
@@ -16,11 +16,13 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from distsgd.core.torch_shortcuts import bytes_under
 from distsgd.runner.configuration.code_fingerprint import is_own
 
 PLAIN = type(None), int, float, complex, str, bytes, bytearray, range, np.generic, torch.dtype
 STATELESS = weakref.ref, functools._lru_cache_wrapper, logging.Logger, io.IOBase, CodeType
 IS_WRITTEN_IN_C = 1 << 8  # in a type's `__flags__`
+Value = tuple[Tensor, int, tuple[int, ...]]  # the bytes under a tensor, its offset and its strides
 
 
 class Heap(NamedTuple):
@@ -29,9 +31,16 @@ class Heap(NamedTuple):
     outline: str  # a hash of all objects, their links and their plain values
     tensors: list[Tensor]
 
-    def fill(self, values: Iterable[Tensor]) -> None:
+    def values(self) -> list[Value]:
+        """Return the tensors without copying any. Torch could not save those that view one memory as two types."""
+        distinct: dict[object, Tensor] = {}
+        memories = [distinct.setdefault((each.data_ptr(), len(each)), each) for each in map(bytes_under, self.tensors)]
+        return [(memory, x.storage_offset(), x.stride()) for memory, x in zip(memories, self.tensors, strict=True)]
+
+    def fill(self, values: list[Value]) -> None:
         """Overwrite the tensors in place. Their versions stay the same."""
-        for x, value in zip(self.tensors, values, strict=True):
+        for x, (memory, offset, strides) in zip(self.tensors, values, strict=True):
+            value = memory.new_empty(0, dtype=x.dtype).set_(memory.untyped_storage(), offset, x.shape, strides)
             once = tuple(slice(None if stride else 1) for stride in x.stride())  # it may be expanded
             x.data[once].copy_(value[once])
 

@@ -25,6 +25,7 @@ from torch.utils._pytree import tree_map_only
 
 from distsgd.algorithms.worker import Vector
 from distsgd.core.member import Buffers
+from distsgd.core.torch_shortcuts import keep_shared
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.stopping import Progress
 from distsgd.runner.settings.schema import Config
@@ -126,12 +127,8 @@ class ResumableSource(Source):
 
     def save(self, ranks: Sequence[int]) -> Saved:
         results = {number: self._result(each) for number, each in self.open.items() if number < self.computed}
-        return {
-            "results": results,
-            "buffers": self.buffers_of(ranks),
-            "loss": self.loss,
-            "losses_read": self.losses_read,
-        }
+        own = tree_map_only(Tensor, torch.clone, {"results": results, "loss": self.loss})  # the heap may have them too
+        return {**own, "buffers": self.buffers_of(ranks), "losses_read": self.losses_read}
 
     def go_on(self, ranks: Sequence[int], device: torch.device) -> None:
         """End the replay. The vectors have their true values by now."""
@@ -164,7 +161,7 @@ class Checkpoints:
         try:
             yield
         except Exception as error:
-            if self.saved is None or isinstance(error, ReplayError | OSError):
+            if self.saved is None or isinstance(error, ReplayError | OSError | MemoryError | torch.OutOfMemoryError):
                 raise
             raise ReplayError(f"{type(error).__name__}: {error}") from error  # a true error will come again
         if self.saved is not None:
@@ -196,7 +193,7 @@ class Checkpoints:
         content = {
             "events": self.events,
             "outline": heap.outline,
-            "tensors": [x.detach() for x in heap.tensors],
+            "tensors": heap.values(),
             "source": self.source.save(self.ranks),
             "generators": _generators(self._device),
             "of_processes": self.simulation.replicas.save_generators(),
@@ -204,7 +201,8 @@ class Checkpoints:
             "recorders": [(each.lost, asdict(each.progress)) for each in self.run.recorders],
         }
         checkpoints.begin(self.folder, self.step)
-        checkpoints.save(self.folder, self.step, 0, content)
+        with keep_shared(heap.tensors):
+            checkpoints.save(self.folder, self.step, 0, content)
         checkpoints.complete(self.folder, self.step, by_time=True, engine="events")
 
     def _restore(self, saved: Saved) -> None:

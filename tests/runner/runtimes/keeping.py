@@ -13,7 +13,7 @@ MEANS = {}  # the mean gradient of each rank
 
 @dataclass
 class Everywhere:
-    """It has state in a local variable, a view, an attribute, a global, and the generators."""
+    """It has state in a local variable, views, an attribute, a global, and the generators."""
 
     topology = "none"
     synchronous = True
@@ -21,6 +21,7 @@ class Everywhere:
     async def run(self, worker):
         x, own = worker.initial(), np.random.default_rng(worker.rank)
         head, self.last, MEANS[worker.rank] = x[:10], torch.zeros_like(x), torch.zeros_like(x)
+        self.bits = x.view(torch.uint8)
         while await worker.has_work():
             g = await worker.gradient(x)
             MEANS[worker.rank] = (MEANS[worker.rank] + g + self.last) / 3

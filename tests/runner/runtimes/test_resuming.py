@@ -4,10 +4,12 @@ import pytest
 import torch
 from harness import configure
 
+from distsgd.core.torch_shortcuts import is_untouched, lazy_copy
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.settings.config import conf_dir
 from distsgd.runner.simulator.events import resuming
+from distsgd.runner.simulator.events.heap import heap_of
 from distsgd.runner.simulator.run import simulate
 from distsgd.runner.training.by_time import Timer
 
@@ -93,6 +95,15 @@ def test_other_runs_resume(line, tmp_path, monkeypatch, capsys):
 @pytest.mark.parametrize("method", ["Adaptive", "Picky"])
 def test_a_run_that_cannot_be_replayed_starts_again(method, tmp_path, monkeypatch, capsys):
     assert_resumes(f"algorithm=keeping:{method} problem.batched=false", tmp_path, monkeypatch, capsys, True)
+
+
+def test_lazy_copies_stay_shared_and_are_stored_once(tmp_path):
+    x = torch.randn(100)
+    heap = heap_of([x, copy := lazy_copy(x)], without=())
+    torch.save(heap.values(), tmp_path / "file")
+    assert is_untouched(copy)
+    (one, _, _), (other, _, _) = torch.load(tmp_path / "file", weights_only=True)
+    assert one is other
 
 
 def test_checkpoints_change_nothing(tmp_path, monkeypatch):
