@@ -18,6 +18,7 @@ from distsgd.runner.problems.network import Batch, Examples, make_network
 from distsgd.runner.problems.own_loss import KEY, OwnLoss
 from distsgd.runner.problems.problem import Problem, copied, set_buffers
 from distsgd.runner.problems.randomness import kept_generators, seed_generators, states_of_generators
+from distsgd.runner.problems.users_errors import refusing
 from distsgd.runner.settings import corrections
 from distsgd.runner.settings.schema import Config
 
@@ -37,7 +38,8 @@ def check(config: Config, model: Mapping[str, Any], examples: Examples) -> None:
     """Refuse what would make the simulator's results differ from those of real processes."""
     if model["_target_"].startswith(TRUSTED) and not config.problem.loss:
         return
-    found, setting = _findings(json.dumps(model), examples), choice_of(config, "model")
+    with refusing(*(setting := choice_of(config, "model")), f"fails with problem.dtype={config.problem.dtype}"):
+        found = _findings(json.dumps(model), examples, getattr(torch, config.problem.dtype))
     if found.state:
         if found.state.startswith("loss") and config.problem.loss:
             setting = KEY, config.problem.loss["_target_"]
@@ -78,14 +80,15 @@ def _agree(one: Tensor, other: Tensor) -> bool:
 
 
 @lru_cache(maxsize=16)
-def _findings(frozen: str, examples: Examples) -> Findings:
+def _findings(frozen: str, examples: Examples, dtype: torch.dtype) -> Findings:
     """A cache may change in a pass, but then the results are those of a new instance, and a repetition changes none."""
 
     def build() -> _Instance:
         model, loss = make_network(json.loads(frozen), examples.shape, examples.classes, 0), json.loads(examples.loss)
-        return _Instance(Problem(model, own_loss=loss and OwnLoss(loss)))
+        return _Instance(Problem(model, dtype=dtype, own_loss=loss and OwnLoss(loss)))
 
-    new, used, batch = build(), build(), examples.train
+    inputs, targets = examples.train
+    new, used, batch = build(), build(), (inputs.to(dtype) if inputs.is_floating_point() else inputs, targets)
     with kept_generators():
         seed_generators(0, "trial")
         x = new.problem.x0 * (1 + 0.1 * torch.rand_like(new.problem.x0))

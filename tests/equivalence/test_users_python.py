@@ -40,6 +40,7 @@ CORRECTED = {  # the corrections of a simulation
     net("pruned"): [],
     net("parametrized"): ["mean_statistics"],
     net("cached"): [],
+    net("in_double"): [],
     net("resting_layer"): [],
     net("loaded"): ["mean_statistics"],
     net("new_head"): ["mean_statistics", "eval_mode"],

@@ -71,6 +71,9 @@ class Net(nn.Module):
 
         return mixed
 
+    def in_double(self):
+        self.double().first.register_forward_pre_hook(lambda _, inputs: inputs[0].double())
+
     def fresh_noise(self):
         return lambda hidden: hidden + np.random.default_rng().normal()
 
