@@ -111,7 +111,7 @@ def test_a_run_outlives_a_checkpoint_that_does_not_fit(tmp_path):
     assert not [*tmp_path.glob("checkpoints/*")]
 
 
-@pytest.mark.parametrize(("value", "launcher"), [(0, "local"), (-1, "local"), (5, "simulated problem.batched=false")])
+@pytest.mark.parametrize(("value", "launcher"), [(0, "local"), (-1, "local"), (5, "simulated problem=none")])
 def test_an_interval_without_meaning_is_refused(value, launcher):
     with refused("checkpoint_every_s", float(value)):
         configure(f"checkpoint_every_s={value}", *f"launcher={launcher}".split())

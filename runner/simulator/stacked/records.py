@@ -14,7 +14,7 @@ from distsgd.runner.runs.run import write_summary
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.simulator import cache
 from distsgd.runner.simulator.stacked.trace import Step
-from distsgd.runner.simulator.stacked.trajectory import Outcome, Run, Trajectory
+from distsgd.runner.simulator.stacked.trajectory import Run, StepResult, Trajectory
 from distsgd.runner.training.readback import Readback
 from distsgd.runner.training.rows import Blank, Lost, RowFormat, filled, track
 from distsgd.runner.training.summary import summarise
@@ -86,7 +86,7 @@ class Record:
         self.evaluations = RowWriter(RunFolder(self.folder).evaluations_file, math.inf, saved["evaluations"])
         self.lost: Lost = saved["lost"]
 
-    def add(self, outcome: Outcome) -> None:
+    def add(self, outcome: StepResult) -> None:
         """Record the timeline's current step, and finish the run if that is its last."""
         timeline = self.timeline
         blanks = timeline.due if outcome.ending is None else timeline.due + timeline.closing()
@@ -105,7 +105,7 @@ class Record:
         self.evaluations.write(self.timeline.format.evaluation(step, float(time_s.max()), scores))
         return scores
 
-    def _fill(self, blanks: list[Blank], outcome: Outcome, step: int, of_stack: list[float]) -> None:
+    def _fill(self, blanks: list[Blank], outcome: StepResult, step: int, of_stack: list[float]) -> None:
         losses = of_stack[outcome.first_row : outcome.first_row + self.config.workers]
         for rank, _, _ in blanks if self.lost or not math.isfinite(sum(losses)) else ():
             track(self.lost, rank, step, is_lost=not math.isfinite(losses[rank]))

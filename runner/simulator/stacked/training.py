@@ -29,7 +29,7 @@ from distsgd.runner.simulator.gradients.backend import Backend
 from distsgd.runner.simulator.stacked.rows import NotStackableError, by_rows, has_rows, matrices, vectors
 from distsgd.runner.simulator.stacked.scores import scorer_for
 from distsgd.runner.simulator.stacked.trace import Step, Trace
-from distsgd.runner.simulator.stacked.trajectory import Outcome, Trajectory
+from distsgd.runner.simulator.stacked.trajectory import StepResult, Trajectory
 from distsgd.runner.simulator.stacked.worker import Plan, StackedWorker, Started
 
 LEAST_BUSY = 0.75  # the trajectories that have ended leave the stack once the others are at most this share of it
@@ -121,7 +121,7 @@ class Training:
             for run, trajectory in enumerate(self.trajectories):
                 if not trajectory.has_ended:
                     trajectory.step = position
-                    trajectory.outcomes.append(Outcome(worker.steps.losses, run * worker.size, trajectory.lr))
+                    trajectory.outcomes.append(StepResult(worker.steps.losses, run * worker.size, trajectory.lr))
         if position >= self.evaluated.last:
             xs, centres = self._models(x)
             self._final = xs.clone(), None if centres is None else centres.clone()

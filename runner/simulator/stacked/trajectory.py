@@ -25,7 +25,7 @@ Run = tuple[Config, Path]
 
 
 @dataclass(slots=True)
-class Outcome:
+class StepResult:
     """The numbers of one step of a trajectory, until they are recorded."""
 
     losses: Tensor  # of the whole stack
@@ -46,7 +46,7 @@ class Trajectory(RunState):
         self.known_loss = cached.loss if cached else None
         self.compressor = Compressor(config, placed(task.replicas.problem.layers)) if config.compression else None
         self.progress, self.step, self.has_ended = Progress(), 0, False
-        self.outcomes = deque[Outcome]()  # those that are not recorded yet
+        self.outcomes = deque[StepResult]()  # those that are not recorded yet
 
     @contextmanager
     def evaluating(self) -> Iterator[None]:
@@ -71,4 +71,4 @@ class Trajectory(RunState):
     def load(self, saved: dict[str, Any]) -> None:
         super().load(saved)
         self.progress = Progress(**saved["progress"])
-        self.outcomes.extend(Outcome(*each) for each in saved["outcomes"])
+        self.outcomes.extend(StepResult(*each) for each in saved["outcomes"])
