@@ -35,7 +35,7 @@ class Heap(NamedTuple):
         """Return the tensors without copying any. Torch could not save those that view one memory as two types."""
         distinct: dict[object, Tensor] = {}
         memories = [distinct.setdefault((each.data_ptr(), len(each)), each) for each in map(bytes_under, self.tensors)]
-        return [(memory, x.storage_offset(), x.stride()) for memory, x in zip(memories, self.tensors, strict=True)]
+        return [(own, int(x.storage_offset()), x.stride()) for own, x in zip(memories, self.tensors, strict=True)]
 
     def fill(self, values: list[Value]) -> None:
         """Overwrite the tensors in place. Their versions stay the same."""

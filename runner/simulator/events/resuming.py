@@ -196,7 +196,7 @@ class Checkpoints:
             "tensors": heap.values(),
             "source": self.source.save(self.ranks),
             "generators": _generators(self._device),
-            "of_processes": self.simulation.replicas.save_generators(),
+            "of_processes": self.simulation.task.replicas.save_generators(),
             "journal": self.journal.state(self.step),
             "recorders": [(each.lost, asdict(each.progress)) for each in self.run.recorders],
         }
@@ -211,7 +211,7 @@ class Checkpoints:
         heap.fill(saved["tensors"])
         self.source.go_on(self.ranks, self._device)
         _set_generators(saved["generators"], self._device)
-        self.simulation.replicas.load_generators(saved["of_processes"])
+        self.simulation.task.replicas.load_generators(saved["of_processes"])
         for recorder, (lost, progress) in zip(self.run.recorders, saved["recorders"], strict=True):
             recorder.lost, recorder.progress = lost, Progress(**progress)
         saved.clear()  # frees its vectors
