@@ -49,3 +49,13 @@ class Picky(Stepwise):
         g = await worker.gradient(s.x)
         assert g.abs().max() > 0.01
         s.x = worker.descend(s.x, g)
+
+
+class Jittering(torch.nn.Linear):
+    """A model that draws from its process's generator of Python."""
+
+    def __init__(self):
+        super().__init__(64, 10)
+
+    def forward(self, x):
+        return super().forward(x.flatten(1)) * (1 + random.random() if self.training else 1)

@@ -73,6 +73,7 @@ def test_every_method_resumes(method, tmp_path, monkeypatch, capsys):
     "line",
     [
         "algorithm=keeping:Everywhere",
+        "algorithm=adpsgd model=keeping:Jittering",
         "algorithm=adpsgd optimizer=adamw schedule=cosine evaluation.patience=2",
         f"algorithm=adpsgd model=resnet20 nodes=2 {IMAGES}",
         f"algorithm=downpour model=cifar_cnn {IMAGES} dataset.shape=[3,32,32] nodes=2 gpus_per_node=2",
