@@ -67,10 +67,11 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "simulator.events": "machine runs cluster configuration runtimes training simulator.gradients simulator",
     "simulator.stacked": "machine data runs cluster configuration runtimes training simulator.gradients simulator "
     "simulator.events",
-    "simulator.select": "training simulator.gradients simulator simulator.stacked",
-    "simulator.run": "runs cluster configuration simulator.gradients simulator simulator.events simulator.stacked "
-    "simulator.select",
-    "launchers": "request plan machine data runs emulation configuration runtimes.real training simulator.run",
+    "simulator.select": "machine runs cluster configuration training simulator.gradients simulator simulator.events "
+    "simulator.stacked",
+    "simulator.run": "runs simulator.gradients simulator simulator.events simulator.stacked simulator.select",
+    "launchers": "request plan machine data runs emulation configuration runtimes.real training simulator "
+    "simulator.select simulator.run",
     "studies": "request plan runs configuration report",
     "tuning": "request plan runs configuration",
     "claims": "request runs report studies",
@@ -107,6 +108,7 @@ LOAD_TORCH = {
     "configuration.shared_data",
     "configuration.shared_method",
     "configuration.shared_model",
+    "launchers.forecast",
     "launchers.preload",
     "launchers.process",
     "machine.devices",

@@ -15,9 +15,10 @@ from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.request import catalogue
 from distsgd.runner.request.parsing import studies_of
 from distsgd.runner.request.request import Request
+from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.settings.schema import Composed
 lazy from distsgd.runner.commands.tuning import run_to_the_end, show_searches, tune
-lazy from distsgd.runner.launchers import local
+lazy from distsgd.runner.launchers import forecast, local
 lazy from distsgd.runner.launchers.launch import dry_run, run_all
 lazy from distsgd.runner.plan.lines import plan_lines
 lazy from distsgd.runner.studies import missing, presentation
@@ -51,8 +52,16 @@ def prepare(request: Request) -> Plan:
     for (study, scale), part in zip(plan.studies, plan.parts, strict=False):
         print(*introduction(study, scale, [run.config for run in part]), sep="\n")
     if configs := [run.config for run in plan.runs]:
-        print(*announcements(configs), *([] if plan.studies else warnings(configs, request)), sep="\n", flush=True)
+        lines = [*announcements(configs), *_engines(plan), *([] if plan.studies else warnings(configs, request))]
+        print(*lines, sep="\n", flush=True)
     return plan
+
+
+def _engines(plan: Plan) -> list[str]:
+    """Say how the runs will be simulated that have not finished."""
+    runs = [run for run in plan.runs if run.config.launcher.simulated]
+    left = [run.config for run in runs if run.config.rerun or RunFolder(run.folder).status() != "finished"]
+    return forecast.announce(left) if left else []
 
 
 def _warm_up(configs: list[Composed]) -> None:

@@ -126,6 +126,11 @@ def own_targets(config: Config) -> set[str]:
     return set(filter(_is_uninstalled, _outside_targets(config)))
 
 
+def runs_other_code(config: Config) -> bool:
+    """Return whether a run has code that is neither ours nor torch's, and so may keep state in its globals."""
+    return bool(config.code) or any(each.partition(".")[0] not in LIBRARIES for each in _outside_targets(config))
+
+
 def is_own(name: str) -> bool:
     """Return whether a dotted name is in the user's code, which includes files added to this project."""
     return not _is_built_in(name) and _is_uninstalled(name)

@@ -66,7 +66,7 @@ def resolve(composed: Composed) -> Config:
         fine_tuning.prepare(config)
     elif not config.timing_only:
         tokenizing.prepare(config)
-    dataset = None if config.timing_only else _dataset(config)
+    dataset = None if config.timing_only else dataset_of(config)
     fine_tuning.choose_rate(config, dataset)
     steps_per_epoch = _resolve_batches(config, dataset)
     run_length.convert_to_epochs(config, steps_per_epoch)
@@ -83,7 +83,7 @@ def resolve(composed: Composed) -> Config:
     protection.check_connections(config)
     if config.is_elastic:
         _check_elastic(config)
-    earlier_runs.identify(config, colon_targets, dataset, _dataset)
+    earlier_runs.identify(config, colon_targets, dataset, dataset_of)
     if dataset is not None and not config.is_analytic and not run_folder(config).exists():
         repeating.check(config, dataset)
     if not config.dry_run:
@@ -146,15 +146,16 @@ def _check_torch(config: Config) -> None:
 
 def steps_of(config: Config) -> int:
     """Return the number of steps that each worker takes in a run that trains."""
-    return config.steps or iterations(config, make_sampler(config, _dataset(config)).iterations_per_epoch)
+    return config.steps or iterations(config, make_sampler(config, dataset_of(config)).iterations_per_epoch)
 
 
 def classes_of(config: Config) -> int | None:
     """Return the number of classes of a run's data, or the size of its vocabulary, if its loss is the cross-entropy."""
-    return None if config.is_analytic or config.problem.loss else int(_dataset(config).classes)
+    return None if config.is_analytic or config.problem.loss else int(dataset_of(config).classes)
 
 
-def _dataset(config: Config) -> "Dataset":
+def dataset_of(config: Config) -> "Dataset":
+    """Return a run's data, as this process has prepared them."""
     if config.is_analytic:
         from distsgd.runner.problems.quadratics import Quadratics
 

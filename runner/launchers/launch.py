@@ -32,6 +32,8 @@ from distsgd.runner.runs.run import ACTIVE
 from distsgd.runner.runs.siblings import Siblings
 from distsgd.runner.runs.throughput import speed_so_far, speed_written
 from distsgd.runner.settings.config import freeze
+lazy from distsgd.runner.launchers import forecast
+lazy from distsgd.runner.simulator.run import stacks_of
 
 Attempt = Generator[LaunchedRun]  # see `Sweep._run`
 
@@ -126,15 +128,13 @@ class Sweep:
 
     def run_together(self, every: list[LaunchedRun]) -> None:
         """Simulate `launcher.at_once` stacks at a time, and divide the cores among them."""
-        from distsgd.runner.simulator.run import stacks_of
-
-        first = every[0].config
-        at_once = first.launcher.jobs or first.launcher.at_once or (1 if first.device == "cuda" else cores())
         done: list[LaunchedRun] = []
         runs: list[LaunchedRun] = []
         for run in every:
             (done if run.done else runs).append(run)
-        stacks = [[runs[index] for index in stack] for stack in stacks_of([run.config for run in runs], at_once)]
+        first, configs = every[0].config, [run.config for run in runs]
+        at_once = first.launcher.jobs or forecast.stacks_at_once(first, configs)
+        stacks = [[runs[index] for index in stack] for stack in stacks_of(configs, at_once)]
         at_once = min(at_once, max(len(stacks), 1))
         for run in runs:
             own = run.config.launcher
@@ -230,7 +230,7 @@ class Sweep:
                         yield run
                     else:
                         local.launch(run.folder, run.config)
-            return _with_remarks(outcome(run.files.summary() or {}), run)
+            return _with_remarks(outcome(run.files.summary() or {}) + _late_engine(run), run)
 
     def _take_part(self, run: LaunchedRun, machines: Machines) -> str:
         """Train on another machine than node 0."""
@@ -277,6 +277,14 @@ def _resume(attempt: Attempt, error: BaseException | None = None) -> None:
     """Take an attempt to its end, with the error that has ended its training."""
     with contextlib.suppress(StopIteration):
         attempt.throw(error) if error else next(attempt)
+
+
+def _late_engine(run: LaunchedRun) -> str:
+    """Return a remark if a run has needed the event engine, although the command did not say so at its start."""
+    if not run.files.why_events_file.exists() or run.config.tuning.trial:
+        return ""
+    is_announced = (known := forecast.known(run.config)) and known.engine == "events"
+    return "" if is_announced else f"; needed the event engine ({run.files.why_events_file.read_text('utf-8')})"
 
 
 def _with_remarks(result: str, run: LaunchedRun) -> str:

@@ -10,17 +10,18 @@ import re
 import signal
 import sys
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 
 import torch
 
 from distsgd.core.conf import secrets
-from distsgd.runner.configuration import provenance, run_variables
+from distsgd.runner.configuration import code_fingerprint, provenance, run_variables
 from distsgd.runner.errors import DataError, HaltedError, RunFailedError, UnwritableError
 from distsgd.runner.launchers.libraries import slow_imports
 from distsgd.runner.machine.devices import without_kernels
+from distsgd.runner.machine.forking import NoResultError, in_fork
 from distsgd.runner.machine.halting import SIGNALS
 from distsgd.runner.machine.lifeline import die_with_parent
 from distsgd.runner.machine.memory import keep_freed_memory
@@ -30,7 +31,7 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import apart
 from distsgd.runner.runtimes.real.group import process_group
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.simulator.run import simulate_together
+from distsgd.runner.simulator.run import Attempt, Simulator, simulate_by, simulate_together
 from distsgd.runner.training.elastic import train_elastically
 from distsgd.runner.training.train import train
 
@@ -69,26 +70,29 @@ def main_rank(*folders: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> Halted
         stream.write = partial(_write_without_secrets, stream.write, runs[1:])  # type: ignore[method-assign]
     faulthandler.register(signal.SIGTERM, log, chain=True)  # log a traceback if this rank is terminated
     try:
-        if len(runs) > 1:
-            print(f"{len(runs)} runs share this process and its output", flush=True)
-        configs, own = [each.config() for each in runs], apart(run.path)
-        config = configs[0]
-        run_variables.apply(config)
-        for each_config in configs:
-            provenance.check(each_config)
-        for library in slow_imports(config):  # a SLURM task has no fork server that has done this
-            importlib.import_module(library)
-        seed_generators(config.seed, "global generators", rank)  # each rank gets different random numbers
-        device = _device(config)
-        if config.launcher.simulated:
-            simulate_together([*zip(configs, map(Path, folders), strict=True)], device)
-        elif config.is_elastic or (own and not own.uses_torch):
-            _record_variables(config, run, rank)
-            train_elastically(config, run.path, device, rank)
-        else:
-            with process_group(config):
+        with _reporting(runs, rank):
+            if len(runs) > 1:
+                print(f"{len(runs)} runs share this process and its output", flush=True)
+            configs, own = [each.config() for each in runs], apart(run.path)
+            config, stack = configs[0], [*zip(configs, map(Path, folders), strict=True)]
+            run_variables.apply(config)
+            for library in slow_imports(config):  # a SLURM task has no fork server that has done this
+                importlib.import_module(library)
+            if config.launcher.simulated and config.device == "cuda":  # a stream for each worker; the default is 8
+                os.environ.setdefault("CUDA_DEVICE_MAX_CONNECTIONS", "32")
+            if config.launcher.simulated and code_fingerprint.runs_other_code(config):
+                simulate_by(partial(_attempt_apart, runs), stack)
+            elif config.launcher.simulated:
+                simulate_together(stack, _begin(configs, rank))
+            elif config.is_elastic or (own and not own.uses_torch):
+                device = _begin(configs, rank)
                 _record_variables(config, run, rank)
-                train(config, run.path, device)
+                train_elastically(config, run.path, device, rank)
+            else:
+                device = _begin(configs, rank)
+                with process_group(config):
+                    _record_variables(config, run, rank)
+                    train(config, run.path, device)
     except HaltedError as halted:
         is_first = rank == 0 or (own and rank % config.gpus_per_node == 0)
         if is_first and not (config.launcher.on_slurm or config.is_elastic):  # their launchers write the state
@@ -96,6 +100,16 @@ def main_rank(*folders: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> Halted
                 each.write_state("interrupted", str(halted), halted=str(halted))
         _kill_loaders()
         return halted
+    return None
+
+
+@contextlib.contextmanager
+def _reporting(runs: Sequence[RunFolder], rank: int) -> Iterator[None]:
+    """Write the error of the block to the runs that have not finished."""
+    try:
+        yield
+    except HaltedError:
+        raise
     except BaseException as error:
         is_expected = isinstance(error, (RunFailedError, DataError))  # these need no traceback
         text, trace = (str(error), "") if is_expected else (describe_error(error), traceback.format_exc())
@@ -105,7 +119,29 @@ def main_rank(*folders: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> Halted
         if isinstance(error, SystemExit):
             os._exit(1)  # exit status 0 would pass for success
         raise
-    return None
+
+
+def _begin(configs: Sequence[Config], rank: int) -> torch.device:
+    """Check the user's code, seed the generators, and return the device."""
+    for config in configs:
+        provenance.check(config)
+    seed_generators(configs[0].seed, "global generators", rank)  # each rank gets different random numbers
+    return _device(configs[0])
+
+
+def _attempt_apart(runs: Sequence[RunFolder], attempt: Attempt) -> list[Attempt]:
+    """Make an attempt in a new process, which finds the user's globals as they are after the import."""
+
+    def make() -> list[Attempt]:
+        with _reporting(runs, 0):
+            return Simulator(_begin([config for config, _ in attempt.runs], 0)).attempt(attempt)
+
+    try:
+        return in_fork(make)
+    except NoResultError as error:  # the launcher must see the same end
+        if error.status < 0:
+            signal.raise_signal(-error.status)
+        os._exit(error.status if error.status > 0 else 1)
 
 
 def _unfinished(runs: Sequence[RunFolder]) -> list[RunFolder]:

@@ -3,6 +3,7 @@
 import signal
 import threading
 from collections.abc import Callable, Sequence
+from itertools import count
 from multiprocessing.connection import wait
 from multiprocessing.context import ForkServerProcess
 from pathlib import Path
@@ -20,7 +21,7 @@ class SideBySide:
     """Launches stacks from several threads. Another thread can stop them all."""
 
     def __init__(self) -> None:
-        self._running: set[ForkServerProcess] = set()
+        self._running: dict[int, ForkServerProcess] = {}  # by local rank, which chooses the GPU
         self._lock = threading.Lock()
         self._signal: int | None = None
 
@@ -41,11 +42,12 @@ class SideBySide:
             raise StackError(f"a stack of {len(runs)} runs ended early ({failure.text.splitlines()[0]})")
 
     def _exit_status(self, folders: list[str], meanwhile: Callable[[], object]) -> int:
-        process = ForkServerProcess(target=run_rank, args=(folders, {"RANK": "0", "LOCAL_RANK": "0"}))
         with self._lock:
             self._check_signal()
+            place = next(each for each in count() if each not in self._running)
+            process = ForkServerProcess(target=run_rank, args=(folders, {"RANK": "0", "LOCAL_RANK": str(place)}))
             process.start()
-            self._running.add(process)
+            self._running[place] = process
         try:
             while not wait([process.sentinel], POLL_S):
                 meanwhile()
@@ -55,7 +57,7 @@ class SideBySide:
         finally:
             with self._lock:  # `start` polls all other processes, and an exit status can be read only once
                 process.join()
-                self._running.discard(process)
+                del self._running[place]
         return process.exitcode or 0
 
     def _check_signal(self) -> None:
@@ -66,5 +68,5 @@ class SideBySide:
         """Terminate the running simulations after signal `number`, and start no more."""
         with self._lock:
             self._signal = number
-            for process in self._running:
+            for process in self._running.values():
                 process.terminate()

@@ -54,6 +54,7 @@ class RunFolder:
     attempts_file = _Inside("attempts.json")
     job_file = _Inside("job.json")
     log_folder = _Inside("log")
+    why_events_file = _Inside("log/why-events.txt")  # of a simulation that has left the stacked engine
 
     def __init__(self, path: Path) -> None:
         self.path = path

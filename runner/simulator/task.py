@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import closing
 from functools import partial
 from itertools import starmap
@@ -22,13 +23,22 @@ from distsgd.runner.simulator.gradients.replicas import Replicas
 
 
 class Task:
-    """`like` is the task of a run in the same stack. It lends what does not depend on the seed."""
+    """`like` is the task of a run in the same stack. It lends what does not depend on the seed.
 
-    def __init__(self, config: Config, device: torch.device, like: Task | None = None) -> None:
-        self.config, self._like = config, like
+    With the `data` that a launcher has loaded, it is a preview that will not train.
+    """
+
+    check_shared: Callable[[], None] = staticmethod(lambda: None)  # raises if others may have changed its numbers
+
+    def __init__(
+        self, config: Config, device: torch.device, like: Task | None = None, data: Dataset | None = None
+    ) -> None:
+        self.config, self._like, self._is_preview = config, like, data is not None
         self.dataset: Dataset
         if like is None or config.is_analytic:
-            self._on_host, problem = make_task(config, device)
+            self._on_host, problem = (
+                make_task(config, device) if data is None else (data, problem_on(data, config, device))
+            )
             self.dataset = dataset_on(self._on_host, config, device, problem.dtype)
         else:
             self._on_host, self.dataset = like._on_host, like.dataset
@@ -60,7 +70,7 @@ class Task:
             shared = self._like and self._like.backend_choice
             is_alike = has_built_in_model(self.config) or self.config.seed in self._choices
             if shared is None or not (is_alike or shared.backend.fits(self.replicas)):
-                shared = choose(self.config, self.replicas, self.dataset, self._first_batch)
+                shared = choose(self.config, self.replicas, self.dataset, self._first_batch, self._is_preview)
             self._choices[self.config.seed] = shared
         return self._choices[self.config.seed]
 

@@ -38,3 +38,19 @@ def test_the_benchmark_passes_and_so_does_the_doctor_that_it_calls(tmp_path):
     speeds, offloading = [*["ResNet-20"] * 2, *["tiny GPT"] * 2], ["offload=false", "offload=true", "offload"]
     assert subjects == ["experiments doctor", "allreduce", "sgp", *["crops"] * 2, *speeds, *offloading]
     assert "the GPU holds at most" in lines[-2]
+
+
+def test_the_gpus_share_a_simulated_sweep(tmp_path):
+    (tmp_path / "mine.py").write_text(
+        "import os\n"
+        "from distsgd.algorithms.allreduce import AllReduce\n"
+        "class Telling(AllReduce):\n"
+        "    def begin(self, worker, x):\n"
+        "        print('on', x.device, os.environ.get('CUDA_DEVICE_MAX_CONNECTIONS'))\n"
+        "        return super().begin(worker, x)\n"
+    )
+    typed = "-m launcher=simulated algorithm=mine:Telling nodes=2 gpus_per_node=1 steps=3 seed=0,1,2,3 results_dir=."
+    shown = with_two_gpus(Path(sys.executable).with_name("run-experiment"), *typed.split(), cwd=tmp_path)
+    assert "stacked engine, graphs backend; " in shown
+    logs = [path.read_text().splitlines()[-1] for path in tmp_path.glob("runs/*/*/log/rank-00000.log")]
+    assert sorted(logs) == ["on cuda:0 32"] * 2 + ["on cuda:1 32"] * 2

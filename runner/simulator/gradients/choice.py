@@ -26,7 +26,10 @@ class Choice(NamedTuple):
     backend: Backend  # for the device that the model is on. A launcher looks at a run for a GPU on the CPU
 
 
-def choose(config: Config, replicas: Replicas, dataset: Dataset, first_batch: Callable[[], Batch]) -> Choice:
+def choose(
+    config: Config, replicas: Replicas, dataset: Dataset, first_batch: Callable[[], Batch], is_preview: bool = False
+) -> Choice:
+    """A preview only names the backend, so it skips the slow comparison of a built-in model's layers."""
     if not config.problem.batched:
         return Choice(Loop.name, "problem.batched=false", Loop())
     if config.is_analytic:
@@ -36,7 +39,8 @@ def choose(config: Config, replicas: Replicas, dataset: Dataset, first_batch: Ca
             return Choice(Graphs.name, "", _graphs(config, replicas, dataset, first_batch()))
         require(len(dataset.shape) > 1, "the samples are text")
         require(size(labels := dataset.train_labels) == len(labels), "some labels are ignored")
-        return Choice(Layers.name, "", Layers(stacked_model(replicas.problem, first_batch())))
+        compares = not (is_preview and has_built_in_model(config))
+        return Choice(Layers.name, "", Layers(stacked_model(replicas.problem, first_batch(), compares)))
     except CannotCaptureError as error:
         return Choice(Loop.name, f"the model cannot be captured: {error}", Loop())
     except CannotStackError as error:

@@ -168,6 +168,7 @@ class Training:
             self.trajectories[run].has_ended = True
 
     def _check_generators(self) -> None:
+        self.trajectories[0].task.check_shared()
         if self._generators != states_of_generators():
             raise NotStackableError("the run draws from a global random generator, so the order matters")
 

@@ -145,13 +145,13 @@ class StackedModel:
         return totals
 
 
-def stacked_model(problem: Problem, batch: tuple[Tensor, Tensor]) -> StackedModel:
+def stacked_model(problem: Problem, batch: tuple[Tensor, Tensor], compares: bool = True) -> StackedModel:
     """Return the stacked version of a problem's model, or raise `CannotStackError`. This changes nothing else."""
     with kept_generators(), seeded_torch(0, "stacking", device=problem.device):
-        return _stack(problem, batch)
+        return _stack(problem, batch, compares)
 
 
-def _stack(problem: Problem, batch: tuple[Tensor, Tensor]) -> StackedModel:
+def _stack(problem: Problem, batch: tuple[Tensor, Tensor], compares: bool) -> StackedModel:
     inputs, labels = batch
     require(type(problem) is Problem and problem.forward is problem.model, "the model is compiled")
     has_options = problem.autocast or problem.channels_last or problem.accumulate > 1
@@ -167,7 +167,8 @@ def _stack(problem: Problem, batch: tuple[Tensor, Tensor]) -> StackedModel:
         twin = copy.deepcopy(problem.model)
         recordings = record(twin, inputs, True), record(twin, inputs, False)
     stacked = StackedModel(problem, batch, *recordings)
-    _compare(stacked, twin, problem, batch)
+    if compares:
+        _compare(stacked, twin, problem, batch)
     return stacked
 
 
