@@ -57,7 +57,7 @@ def test_the_folder_is_that_of_a_real_run(tmp_path: Path, here: Here) -> None:
     }
     assert content(run / "state.json")["status"] == "finished"
     summary = content(run / "summary.json")
-    assert (summary.pop("engine"), set(summary)) == ("stacked", SUMMARY_KEYS)
+    assert (summary.pop("engine"), summary.pop("gradient_backend"), set(summary)) == ("stacked", "layers", SUMMARY_KEYS)
     assert (summary["launcher"], summary["clock"], summary["cluster"], summary["cost"]) == (
         *("simulated", "virtual", "10gbe", "none"),
     )

@@ -131,6 +131,7 @@ def recorded(folder: Path) -> tuple[list[dict[str, Any]], dict[str, Any]]:
         "backend",
         "settings",
         "engine",
+        "gradient_backend",
     }
     return evaluations, {k: v for k, v in summary.items() if k not in of_time and not k.endswith(("_s", "_s_per_gpu"))}
 

@@ -16,6 +16,7 @@ from distsgd.runner.simulator.evaluate import Evaluator
 from distsgd.runner.simulator.events import repetition, resuming
 from distsgd.runner.simulator.events.evaluations import EvaluatedRun
 from distsgd.runner.simulator.events.simulation import Simulation
+from distsgd.runner.simulator.gradients.sources import Pool
 from distsgd.runner.simulator.task import Task
 from distsgd.runner.training.recording import Journal, Recorder
 from distsgd.runner.training.saving import save_model
@@ -35,8 +36,8 @@ def simulate_events(config: Config, folder: Path, task: Task | None) -> None:
 def _write_simulated(config: Config, folder: Path, simulation: Simulation) -> None:
     workers, replicas = simulation.cluster.workers, simulation.replicas
     cached = cache.find(config, folder, "events") if replicas else None
-    if cached:
-        simulation.learn_from(cached)
+    if replicas:
+        simulation.learn_from(cached or Pool(replicas, simulation.task.make_batches(), simulation.task.backend))
     saved = resuming.load(folder) if replicas and not cached else None
     with closing(simulation), closing(Journal(folder, 0, saved and saved["journal"])) as journal:
         recorders = [Recorder(journal, config, worker, simulation.per_epoch, "virtual") for worker in workers]

@@ -25,6 +25,7 @@ from distsgd.runner.simulator.events.failure_injection import FaultInjector
 from distsgd.runner.simulator.events.messages import LocalBatchQueue
 from distsgd.runner.simulator.events.worker import Cluster, VirtualWorker
 from distsgd.runner.simulator.gradients.replicas import Replicas
+from distsgd.runner.simulator.gradients.loop import Loop
 from distsgd.runner.simulator.gradients.sources import Echo, NoGradients, Pool, Source
 from distsgd.runner.simulator.task import Task
 from distsgd.runner.training.proportions import modelled_layers, whole_bytes
@@ -60,7 +61,7 @@ class Simulation:
         self.source: Source = NoGradients() if config.timing_only else Echo()
         if like is None and not config.timing_only:
             self.task = like = task or Task(config, device)
-            self.replicas, self.source = like.replicas, Pool(like.replicas, like.make_batches(), like.backend)
+            self.replicas, self.source = like.replicas, Pool(like.replicas, like.make_batches(), Loop())
         self.per_epoch = make.iterations_per_epoch(config) if like is None else like.per_epoch
         problem = None if like is None else like.replicas.problem
         compression, cost = make_compression(config, self.algorithm), make.cost(config)

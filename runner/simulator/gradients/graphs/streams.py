@@ -8,6 +8,8 @@ import torch
 
 from distsgd.runner.simulator.gradients.graphs.probe import CannotCaptureError
 
+MUST_REGISTER = torch.__version__ < (2, 16)  # later versions find the generators of a capture themselves
+
 
 class Stream:
     """A CUDA stream. Its graphs run one after the other, so they share the memory of their temporary tensors."""
@@ -22,7 +24,7 @@ class Stream:
         graph, default = torch.cuda.CUDAGraph(), torch.cuda.default_generators[self.device.index]
         state = default.graphsafe_get_state()
         default.graphsafe_set_state(generators[0])
-        for each in generators[1:]:
+        for each in generators[1:] if MUST_REGISTER else ():
             graph.register_generator_state(each)
         try:
             with torch.cuda.stream(self.cuda):
