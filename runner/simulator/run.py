@@ -170,7 +170,7 @@ class Simulator:
             if choice.is_for_memory:
                 return _with_events(attempt.runs, choice.reason)
             run_bytes = math.ceil(choice.copies.peak * nbytes) + task.gradient_bytes
-            most = 1 if choice.reason else memory.runs_per_stack(config, nbytes, run_bytes, self.device)
+            most = 1 if choice.reason or choice.grows else memory.runs_per_stack(config, nbytes, run_bytes, self.device)
         parts = math.ceil(len(stack) / most)
         cuts = pairwise(len(stack) * part // parts for part in range(parts + 1)) if parts > 1 else ()
         return [Attempt([*chain(*stack[start:end])], fits=True, cached=attempt.cached) for start, end in cuts]

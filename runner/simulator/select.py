@@ -18,6 +18,7 @@ import torch
 from distsgd.core.conf import names
 from distsgd.core.conf.build import targets
 from distsgd.core.member import Client
+from distsgd.core.vectors import refuse_changed
 from distsgd.runner.cluster import make
 from distsgd.runner.configuration import code_fingerprint
 from distsgd.runner.machine.forking import NoResultError, in_fork
@@ -32,7 +33,7 @@ from distsgd.runner.simulator.gradients.backend import Backend
 from distsgd.runner.simulator.gradients.loop import Loop
 from distsgd.runner.simulator.gradients.replicas import Replicas
 from distsgd.runner.simulator.memory import Copies, LiveVectors
-from distsgd.runner.simulator.stacked import rows
+from distsgd.runner.simulator.stacked import rows, worker
 from distsgd.runner.simulator.stacked.training import Training
 from distsgd.runner.simulator.stacked.trajectory import Trajectory
 from distsgd.runner.simulator.task import Task
@@ -42,6 +43,7 @@ BRANCHES = re.compile(r"data-dependent control flow|calling \.item\(\)")  # as v
 OF_A_CALL = TypeError, AttributeError  # a stack has other handles, groups and numbers than a single worker
 OF_AN_OPERATION = *OF_A_CALL, RuntimeError, LookupError, ValueError, AssertionError  # vmap has no error of its own
 STEPS = 3  # of a rehearsal. A method ends with its mean, however long its period is
+USERS_STEPS = 64  # of a stacked rehearsal with other code, whose state may grow
 SHAPES = (8, 15), (11,)  # 131 is a prime, so few other tensors have a multiple of it
 MOST_WORKERS = 8  # of a rehearsal with events, whose time grows with them
 TIMEOUT_S = 10
@@ -53,6 +55,7 @@ class Choice(NamedTuple):
     reason: str  # for the event engine; empty if the run is stacked
     copies: Copies
     is_for_memory: bool = False  # the run could be stacked on a larger device
+    grows: bool = False  # the state still grew when the rehearsal ended
 
     @property
     def engine(self) -> str:
@@ -92,20 +95,25 @@ def why_events(config: Config) -> str:
 def why_not_stacked(error: Exception, config: Config) -> str:
     """Return the known reason behind an error of the stacked engine, or "" if the run must fail with it.
 
-    An operation that vmap refuses looks like a mistake in the method. If it is one, the event engine reports it.
+    An operation that vmap refuses, or a call that a stack cannot take, looks like a mistake in the method. If it is
+    one, the event engine reports it.
     """
     frames = [(frame.f_globals.get("__name__"), frame.f_code, line) for frame, line in walk_tb(error.__traceback__)]
+    frames = [each for each in frames if not str(each[0]).startswith("torch.")]
     modules = {names.full(each).rpartition(".")[0] for each in targets([config.algorithm])}
     borders = [code for module, code, _ in frames if module == rows.__name__]  # between the method and the engine
     is_in_method = bool(borders) and borders[-1] is rows.by_rows.__code__
-    is_users_call = bool(borders) and not all(each.startswith("distsgd.algorithms.") for each in modules)
+    is_in_call = bool(borders) and (frames[-1][0] == worker.__name__ or isinstance(error, OF_A_CALL))
+    is_users = not all(each.startswith("distsgd.algorithms.") for each in modules)
     if isinstance(error, rows.NotStackableError):
         text = str(error)
-    elif memory.has_run_out(error):
+    elif frames[-1][1] is refuse_changed.__code__:  # only the event engine knows the line
+        text = "the method changes a vector that it has passed on"
+    elif memory.has_run_out(error) or not isinstance(error, OF_AN_OPERATION):
         return ""
     elif is_in_method and BRANCHES.search(str(error)):
         text = "the method branches on a tensor's value"
-    elif (is_in_method and isinstance(error, OF_AN_OPERATION)) or (is_users_call and isinstance(error, OF_A_CALL)):
+    elif is_in_method or (is_users and is_in_call):
         text = f"{type(error).__name__}: {re.split(r'\. |\n', str(error))[0]}"
     else:
         return ""
@@ -141,24 +149,27 @@ def _without_effects() -> Iterator[None]:
 
 
 def _stacked(config: Config) -> Choice:
-    task = _TinyTask(config)
+    steps = min(USERS_STEPS, config.steps or USERS_STEPS) if code_fingerprint.runs_other_code(config) else STEPS
+    task, peaks = _TinyTask(config, steps), []
     with closing(task.replicas), LiveVectors(task.replicas.problem.x0) as live:
         try:
             training = Training([Trajectory([], task, config.workers, CachedResult([], [{}]))], None)
-            for step in range(STEPS + 2):
+            for step in range(steps + 2):
                 training.step_at(step)
-                live.note_kept()
+                peaks.append(live.peak)
+                if step < STEPS:
+                    live.note_kept()
         except Exception as error:
             if reason := why_not_stacked(error, config):
                 return Choice(reason, live.copies())
             raise
-    return Choice("", live.copies())
+    return Choice("", live.copies(), grows=steps == USERS_STEPS and peaks[steps // 2] < peaks[steps - 2])
 
 
 def _among_events(config: Config) -> Copies:
     nodes = min(config.nodes, max(2, MOST_WORKERS * config.nodes // config.workers))
     share = nodes / config.nodes
-    task = _TinyTask(config | {"nodes": nodes, "clients": config.clients and round(share * config.clients)})
+    task = _TinyTask(config | {"nodes": nodes, "clients": config.clients and round(share * config.clients)}, STEPS)
     live = LiveVectors(task.replicas.problem.x0)
     with live, closing(Simulation(task.config, torch.device("cpu"), task=task)) as simulation:
         simulation.learn_from(CachedResult([], [], config.gpus_per_worker))
@@ -170,9 +181,9 @@ def _among_events(config: Config) -> Copies:
 class _TinyTask(Task):
     """The task of a rehearsal. It has no data, so its gradients must come from elsewhere."""
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, steps: int) -> None:
         self.per_epoch = 100
-        self.config = config | {"epochs": STEPS / self.per_epoch, "evaluation": {**config.evaluation, "every": 1}}
+        self.config = config | {"epochs": steps / self.per_epoch, "evaluation": {**config.evaluation, "every": 1}}
         model = of_shapes(SHAPES)
         for parameter in model.parameters():
             torch.nn.init.ones_(parameter)

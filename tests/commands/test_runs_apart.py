@@ -1,10 +1,11 @@
 """No simulated run sees the globals that the user's code has left in another, or in its own failed attempt."""
 
+import signal
 import textwrap
 from pathlib import Path
 
 import pytest
-from commandline import content, runs, type_in
+from commandline import content, finish, runs, start, type_in, until
 
 LINE = ("-m", "launcher=simulated", "nodes=4", "gpus_per_node=1", "steps=8", "optimizer=plain_sgd", "batch_size=8")
 CODE = """
@@ -128,3 +129,25 @@ def test_an_ordinary_method_is_still_trained_once_for_a_sweep(tmp_path: Path) ->
         assert [line for line in (run / "log/rank-00000.log").read_text().splitlines() if "begins" in line] == [
             "begins with 12 rows"
         ]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("mishap", "said"),
+    [("1 / 0", "ZeroDivisionError"), ("os.kill(os.getpid(), 9)", "memory ran out"), ("exit(0)", "SystemExit")],
+)
+def test_a_failure_in_the_users_process_fails_its_run(mishap: str, said: str, tmp_path: Path) -> None:
+    (tmp_path / "mine.py").write_text(f"{CODE}\nimport os\nPlain.factor = lambda *_: {mishap}\n")
+    done = type_in(*LINE, "algorithm=mine:Plain", cwd=tmp_path)
+    assert (done.status, done.stderr) == (1, "")
+    assert said in done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+def test_stopping_the_launcher_ends_the_users_process(number: int, tmp_path: Path) -> None:
+    (tmp_path / "mine.py").write_text(CODE)
+    process = start(*LINE, "algorithm=mine:Plain", "steps=10000000", cwd=tmp_path)
+    until(lambda: any(tmp_path.glob("results/runs/*/*/rank-00000.jsonl")), "the run has begun")
+    process.send_signal(number)
+    assert finish(process).status in (128 + number, -number)  # and nothing is left behind

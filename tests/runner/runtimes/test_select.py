@@ -24,12 +24,15 @@ calls = []
 @dataclass
 class Own(Stepwise):
     does: str = "nothing"
+    most: int = 20
 
     async def step(self, worker, s):
         calls.append(s.k)
         g = await worker.gradient(s.x)
         if self.does == "numpy":
             g = torch.from_numpy(g.numpy())
+        if self.does == "remember":
+            s.past = [*getattr(s, "past", []), g][-self.most :]
         if self.does == "forget":
             g = worker.all_reduce(g, worker.everyone)
         s.x = worker.descend(s.x, g)
@@ -74,6 +77,13 @@ def test_a_rehearsal_counts_the_state_of_the_method_and_the_optimizer(is_batched
 
     assert kept(*SCAFFOLD) - kept(*SCAFFOLD, "clients=100") == 300
     assert kept(*LINE, "optimizer=adamw") - kept(*LINE, "optimizer=plain_sgd") == 2 * 4
+
+
+def test_a_state_that_grows_counts_too():
+    line = [*LINE, "steps=1000", f"algorithm={__name__}:Own", "algorithm.does=remember"]
+    short, long = (select.choose(configure(*line, f"algorithm.most={most}"), 1, 1e9) for most in (20, 500))
+    assert short.copies.kept < 4 * 20 < short.copies.peak
+    assert (short.grows, long.grows) == (False, True)
 
 
 def test_a_rehearsal_leaves_nothing_in_the_users_module():
