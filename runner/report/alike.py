@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 
 from distsgd.runner.report import frames
 from distsgd.runner.report.derived import Frame, frame_of, is_in_steps, said_once
+from distsgd.runner.report.repetitions import repetition_of, repetitions_note, without_seeds
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.metrics import header_of
 from distsgd.runner.runs.order import Key, grouped, shorten
@@ -66,7 +67,7 @@ def _hides_settings(frame: Frame, keys: Sequence[str]) -> bool:
 def _each_seed_once(frame: Frame, keys: list[str]) -> tuple[Frame, list[str]]:
     """Name by their identities the runs that nothing else tells apart."""
     rows = frame_of(frame)
-    places = [tuple(map(row.get, (*keys, "seed"))) for row in rows]
+    places = [(*map(row.get, keys), repetition_of(row)) for row in rows]
     counts = Counter(place for place, row in zip(places, rows, strict=True) if frames.has_finished(row))
     if max(counts.values(), default=1) == 1:
         return frame, keys
@@ -98,7 +99,7 @@ def _source(frame: Frame, key: str, keys: Sequence[str]) -> list[str] | None:
 
 def followers(frame: Frame, keys: Sequence[str]) -> list[str]:
     """Name the settings that differ but are not among `keys`: `Optimizer: sgd for sgp; adamw for diloco.`"""
-    notes = []
+    notes = repetitions_note(frame, keys)
     for key in _compared(frame):
         runs = [run for run in frame if frames.applies(key, run)]
         if key in keys or len(groups := grouped(runs, [key])) < 2:
@@ -125,4 +126,5 @@ def conditions_of(run: Row) -> Key:
 
 
 def _settings(values: Row, beginnings: tuple[str, ...]) -> str:
-    return ", ".join(sorted(part for part in (values.get("settings") or "").split(", ") if part.startswith(beginnings)))
+    parts = without_seeds(values.get("settings")).split(", ")
+    return ", ".join(sorted(part for part in parts if part.startswith(beginnings)))

@@ -5,6 +5,7 @@ from typing import Any
 
 from distsgd.errors import as_typed
 from distsgd.runner.report.provenance import SETUP, with_provenance
+from distsgd.runner.report.repetitions import is_seed, repetition_of, with_seeds
 from distsgd.runner.report.shards import with_shards
 from distsgd.runner.runs.differences import differing
 from distsgd.runner.runs.files import Row
@@ -38,7 +39,7 @@ def column_of(frame: Frame, key: str) -> list[Any]:
 
 def tell_apart(runs: Iterable[Row]) -> list[Row]:
     """Return copies of the runs with the labels that tables and figures show."""
-    return share_settings(with_tuned_values(with_hidden_settings(with_shards(with_provenance(runs)))))
+    return share_settings(with_tuned_values(with_hidden_settings(with_shards(with_provenance(with_seeds(runs))))))
 
 
 def with_hidden_settings(rows: list[Row]) -> list[Row]:
@@ -46,7 +47,7 @@ def with_hidden_settings(rows: list[Row]) -> list[Row]:
     for alike in grouped((row for row in rows if "run" in row), _ALL_BUT_RATE_AND_SEED).values():
         configured = [row["run"].settings for row in alike] if len(alike) > 1 else []
         for key in differing(configured):
-            follows_seed = all(each.get(key) == each.get("seed") for each in configured)
+            follows_seed = is_seed(key) or all(each.get(key) == each.get("seed") for each in configured)
             if key not in ("lr", "problem.batched", *RATES, *PROVENANCE, *tuned_keys(alike[0])) and not follows_seed:
                 for row, settings in zip(alike, configured, strict=True):
                     told = [row.get("settings"), f"{key}={as_typed(settings.get(key))}"]
@@ -78,8 +79,9 @@ def with_tuned_values(rows: list[Row]) -> list[Row]:
     """
     for alike in grouped((row for row in rows if row.get("tuned")), _ALL_BUT_RATE_AND_SEED).values():
         chosen = [(row, tuned_values(row)) for row in alike]
-        fixed = {(row.get("seed"), None if "lr" in tuned_keys(row) else row.get("lr")) for row in alike}
-        has_twins = len({(row.get("seed"), row.get("lr"), *values.values()) for row, values in chosen}) > len(fixed)
+        fixed = {(repetition_of(row), None if "lr" in tuned_keys(row) else row.get("lr")) for row in alike}
+        found = {(repetition_of(row), row.get("lr"), *values.values()) for row, values in chosen}
+        has_twins = len(found) > len(fixed)
         for row, values in chosen:
             if has_twins and values:
                 words = " and ".join(f"{value:g}" for value in values.values())

@@ -84,7 +84,8 @@ def _named(row: Row, key: str) -> list[Key]:
 
     def part(group: str, *more: str) -> Key:
         settings = [each for each in (row.get("settings") or "").split(", ") if each.startswith(f"{group}.")]
-        return *map(row.get, (group, *more)), *sorted(settings)
+        seeds = [each for each in row.get("seeds") or () if each[0].startswith(f"{group}.")]
+        return *map(row.get, (group, *more)), *sorted(settings), *seeds
 
     if key == "data_fingerprint":
         return [part("dataset")]

@@ -4,12 +4,13 @@ import hashlib
 from collections.abc import Sequence
 
 from distsgd.runner.plan.planned_run import PlannedRun
+from distsgd.runner.report.repetitions import is_seed
 from distsgd.runner.request.catalogue import Study
 from distsgd.runner.request.request import Request, Setting
 from distsgd.runner.settings.config import RATES
 from distsgd.runner.settings.identity import is_outside
 
-NO_PANELS = ("algorithm", "compression", "seed", "tuning", "optimizer", "cluster", "cost")  # they tell lines apart
+NO_PANELS = ("algorithm", "compression", "tuning", "optimizer", "cluster", "cost")  # they tell lines apart
 MOST_COMBINATIONS = 12  # each gets a panel
 
 
@@ -41,7 +42,7 @@ def _panels(cells: Sequence[PlannedRun]) -> list[str]:
     swept: dict[str, set[Setting]] = {}
     for setting in (each for cell in cells for each in cell.settings):
         key = setting.key.removesuffix("._target_")
-        if key.partition(".")[0] not in NO_PANELS and key not in RATES and not is_outside(key):
+        if key.partition(".")[0] not in NO_PANELS and not (key in RATES or is_seed(key) or is_outside(key)):
             swept.setdefault(key, set()).add(setting)
     chosen = []
     count = 1

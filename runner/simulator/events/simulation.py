@@ -24,8 +24,8 @@ from distsgd.runner.settings.schema import Config
 from distsgd.runner.simulator.events.failure_injection import FaultInjector
 from distsgd.runner.simulator.events.messages import LocalBatchQueue
 from distsgd.runner.simulator.events.worker import Cluster, VirtualWorker
-from distsgd.runner.simulator.gradients.replicas import Replicas
 from distsgd.runner.simulator.gradients.loop import Loop
+from distsgd.runner.simulator.gradients.replicas import Replicas
 from distsgd.runner.simulator.gradients.sources import Echo, NoGradients, Pool, Source
 from distsgd.runner.simulator.task import Task
 from distsgd.runner.training.proportions import modelled_layers, whole_bytes
