@@ -1,5 +1,6 @@
 """Captures CUDA graphs, and replays them side by side."""
 
+import gc
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
@@ -27,7 +28,7 @@ class Stream:
         for each in generators[1:] if MUST_REGISTER else ():
             graph.register_generator_state(each)
         try:
-            with torch.cuda.stream(self.cuda):
+            with torch.cuda.stream(self.cuda), _without_collecting():
                 graph.capture_begin(pool=self._pool, capture_error_mode="thread_local")  # loaders may pin memory
                 try:
                     run()
@@ -41,6 +42,18 @@ class Stream:
             default.graphsafe_set_state(state)
         self._first = self._first or graph
         return graph
+
+
+@contextmanager
+def _without_collecting() -> Iterator[None]:
+    """Pause the garbage collector, because freeing another graph would spoil a capture."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
 
 
 @contextmanager
