@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, redirect_stderr, redirect_stdout, suppress
 from pathlib import Path
 from traceback import walk_tb
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import torch
 
@@ -190,7 +190,7 @@ class _TinyTask(Task):
         problem = Problem(model, dtype=getattr(torch, config.problem.dtype))
         self.replicas = Replicas(problem, lambda: problem, config.ranks, 1, 1)
         clients = [Client(0, (config.clients or config.workers) // config.workers, 1, 1.0)] * config.workers
-        self.clients_at = lambda _: clients
+        self.clients_at = cast("Any", lambda _: clients)
 
     @property
     def backend(self) -> Backend:
