@@ -22,7 +22,7 @@ OPEN = "launcher.open=true"
 def keep_references(merged: DictConfig) -> None:
     """Escape each ${oc.env:NAME} that would give a secret, so that it outlasts the interpolation."""
     for key, text in _texts(OmegaConf.to_container(merged)):
-        if secrets.has_reference(key, text):
+        if secrets.references(key, text):
             OmegaConf.update(merged, key, _escaped(key, text))
 
 
@@ -52,9 +52,16 @@ def refuse_stored_secret(config: Config) -> None:
         else:
             remedy = "export it in your shell, which workers and SLURM jobs inherit, or write NAME=$(cat FILE)"
             assigned = ASSIGNED.findall(str(value)) if group == "launcher" else []
-            is_exposed = secrets.is_exposed(key, value) or secrets.has_reference(key, value)
-            is_exposed |= any(name == tls.VARIABLE or secrets.is_exposed(name, text) for name, text in assigned)
+            is_exposed = secrets.is_exposed(key, value) or bool(secrets.references(key, value))
+            is_exposed |= any(name == tls.VARIABLE or _is_stored_secret(name, text) for name, text in assigned)
         require(not is_exposed, key, ..., "holds a secret, which would be written to the run's files", remedy)
+
+
+def _is_stored_secret(variable: str, text: str) -> bool:
+    """A path may exist only on the nodes, and a short value may be a switch."""
+    text = text.rstrip("\"',;]")
+    is_value = len(text) >= 8 and (not text.startswith(("/", "~", ".")) or secrets.is_key(text))
+    return secrets.is_exposed(variable, text) or (is_value and secrets.is_secret(variable, text))
 
 
 def check_connections(config: Config) -> None:

@@ -11,7 +11,6 @@ from distsgd.runner.settings.schema import Config
 
 ENV_SET = "hydra.job.env_set"
 VARIABLES = "launcher.variables"
-RECORDED = ("NCCL_", "TORCH_NCCL_", "RCCL_", "GLOO_", "TORCH_GLOO_", "UCX_", "FI_", "OFI_NCCL_")
 OF_LAUNCHER = re.compile(r"(LOCAL_)?(RANK|WORLD_SIZE)|MASTER_ADDR")
 READ_EARLY = ("PYTHON", "TORCH_LOGS", "HF_", "DISTSGD_")
 TIMES_READ_EARLY = ("LD_", "OMP_", "MKL_", "CUDA_VISIBLE_DEVICES")  # a table would name them, but they have no effect
@@ -54,13 +53,8 @@ def _check(config: Config, name: str, value: object) -> None:
     removal = f"remove it from {VARIABLES} or {ENV_SET}"
     require(name.isidentifier() and name.isascii(), key, ..., "must be a name of letters, digits and underscores")
     problem = "looks like a secret, and would be written to the run's files"
-    require(
-        not secrets.is_name(name) or str(value) in ("0", "1"),
-        key,
-        ...,
-        problem,
-        f"{removal}, and export it in your shell",
-    )
+    is_secret = str(value) not in ("0", "1") if secrets.is_name(name) else secrets.is_secret(name, str(value))
+    require(not is_secret, key, ..., problem, f"{removal}, and export it in your shell")
     is_text = isinstance(value, str | int | float) and str(value).isprintable()
     require(is_text, key, value, "must be a number or one line of text")
     is_ours = OF_LAUNCHER.fullmatch(name) or (name == "MASTER_PORT" and not config.launcher.on_slurm)
@@ -86,8 +80,12 @@ def apply(config: Config) -> None:
 
 def in_settings(config: Config) -> dict[str, str]:
     """Return the variables that the settings name, also in the lines of `launcher.setup`."""
-    exported = dict(ASSIGNMENT.findall("\n".join(config.launcher.get("setup") or ())))
-    return _recorded(exported) | _own(config)
+    return _recorded(in_setup(config)) | _own(config)
+
+
+def in_setup(config: Config) -> dict[str, str]:
+    """Return the variables that the lines of `launcher.setup` assign, each with the first word of its value."""
+    return dict(ASSIGNMENT.findall("\n".join(config.launcher.get("setup") or ())))
 
 
 def asked(config: Config) -> dict[str, str]:
@@ -105,5 +103,8 @@ def _own(config: Config) -> dict[str, str]:
 
 
 def _recorded(variables: Mapping[str, str]) -> dict[str, str]:
-    names = [name for name in sorted(variables) if name.startswith(RECORDED) and not secrets.is_name(name)]
-    return {name: secrets.removed(variables[name]) for name in names}
+    def shown(name: str, value: str) -> str:
+        return f"${{oc.env:{name}}}" if secrets.is_secret(name, value) else secrets.removed(value)
+
+    names = [name for name in sorted(variables) if name.startswith(secrets.OF_NETWORK) and not secrets.is_name(name)]
+    return {name: shown(name, variables[name]) for name in names}

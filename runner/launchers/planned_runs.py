@@ -15,7 +15,7 @@ from rich.console import Console
 
 from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.runner import version
-from distsgd.runner.configuration import changed_defaults, provenance, run_variables
+from distsgd.runner.configuration import changed_defaults, job_variables, provenance, run_variables
 from distsgd.runner.errors import UnwritableError
 from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.request.request import Request
@@ -168,6 +168,7 @@ def environment(config: Config) -> Row:
         "torchvision": packages.get("torchvision"),
         "packages": packages,
         "variables": run_variables.asked(config),
+        job_variables.KEY: job_variables.needed_secrets(config),
     }
     command = {"host": platform.node(), "command": shlex.join(sys.argv), "working_folder": str(Path.cwd())}
     return machine | command | {"distsgd": version.VERSION, "commit": commit, "dirty": dirty}

@@ -17,7 +17,7 @@ from pathlib import Path
 import torch
 
 from distsgd.core.conf import secrets
-from distsgd.runner.configuration import code_fingerprint, provenance, run_variables
+from distsgd.runner.configuration import code_fingerprint, job_variables, provenance, run_variables
 from distsgd.runner.errors import DataError, HaltedError, RunFailedError, UnwritableError
 from distsgd.runner.launchers.libraries import slow_imports
 from distsgd.runner.machine.devices import without_kernels
@@ -76,6 +76,8 @@ def main_rank(*folders: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> Halted
             configs, own = [each.config() for each in runs], apart(run.path)
             config, stack = configs[0], [*zip(configs, map(Path, folders), strict=True)]
             run_variables.apply(config)
+            for each in runs:
+                job_variables.check_job(each)
             for library in slow_imports(config):  # a SLURM task has no fork server that has done this
                 importlib.import_module(library)
             if config.launcher.simulated and config.device == "cuda":  # a stream for each worker; the default is 8

@@ -21,11 +21,12 @@ from rich.console import Console
 
 from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.core.open_files import allow_many
+from distsgd.runner.configuration import job_variables
 from distsgd.runner.configuration.slurm_settings import parameters
 from distsgd.runner.errors import ConfigError, DoubtError, LimitError, SubmissionError, UnreachableError
 from distsgd.runner.launchers import job_record, jobs, queue, sbatch, snapshot
 from distsgd.runner.launchers.planned_runs import LaunchedRun, beginning, finished_before, open_folder, say, title
-from distsgd.runner.launchers.slurm_environment import AGAIN, UNNEEDED
+from distsgd.runner.launchers.slurm_environment import AGAIN, UNNEEDED, exporting
 from distsgd.runner.launchers.slurm_task import SlurmTask, WorkerTask
 from distsgd.runner.launchers.spending import spending
 from distsgd.runner.machine import locks
@@ -105,6 +106,8 @@ def submit(cells: list[PlannedRun], console: Console) -> int:
     alive = jobs.settle(run.folder for run in runs)
     lacking = {run.folder: workers for run in runs if (workers := _without_a_job(run, alive.get(run.folder)))}
     arrays = _arrays([run for run in runs if not (run.folder in lacking or _skip(run, console, alive.get(run.folder)))])
+    for run in (run for array in (*lacking.values(), *arrays) for run in array):
+        job_variables.check_shell(run.config, run.files)
     for workers in lacking.values():
         _is_in_doubt(workers)
     checked = [(array, _is_in_doubt(_first_array(_jobs(array)))) for array in arrays]
@@ -255,12 +258,14 @@ def _resources(array: list[Placed], submission: Path) -> dict[str, Any]:
     if config.launcher.independent:
         setup.append(f'export {UNNEEDED}={shlex.quote(str(submission))}/unneeded-"$SLURM_JOB_ID"')
         teardown = [TEARDOWN[0], CANCEL_UNNEEDED, *TEARDOWN[1:]]
-    setup += [*resources["setup"], "export PYTHONSAFEPATH=1"]
+    # A user's sets must have one order in all processes.
+    setup += [*job_variables.exports(), *resources["setup"], "export PYTHONSAFEPATH=1 PYTHONHASHSEED=0"]
     if config.launcher.snapshot or (code / "pyproject.toml").exists():  # Python finds an installed package anyway
         setup.append(f'export PYTHONPATH={shlex.quote(str(code))}${{PYTHONPATH:+":$PYTHONPATH"}}')
     is_one_run = array[0].folder == array[-1].folder
     name = title(config) if is_one_run else f"{array[0].folder.parent.name} {len(array)} cells"
     name = re.sub(r"[^\w.=+-]+", "-", name, flags=re.ASCII).strip("-")[:100]
+    resources = exporting(resources, job_variables.passed_by_name([run.config for run in array]))
     return {**resources, "setup": setup, "teardown": teardown, "job_name": name}
 
 

@@ -41,6 +41,19 @@ def default(option: str) -> str | None:
     return next(filter(None, map(os.getenv, DEFAULTS.get(option, []))), None)
 
 
+def exporting(parameters: dict[str, Any], names: list[str]) -> dict[str, Any]:
+    """Return the parameters of a job that also gets these variables, if it does not get the whole environment.
+
+    sbatch takes a name without a value from its environment, and otherwise treats such a list as it treats NONE.
+    """
+    listed = str(asked(parameters, "export") or default("export") or "ALL").split(",")
+    if not names or listed[0].upper() == "ALL":
+        return parameters
+    listed = [each for each in listed if each.upper() not in ("NONE", "NIL")]
+    options = parameters["additional_parameters"] | {"export": ",".join(dict.fromkeys([*listed, *names]))}
+    return parameters | {"additional_parameters": options}
+
+
 @contextlib.contextmanager
 def fresh(parameters: dict[str, Any]) -> Iterator[None]:
     """Hide the variables of SLURM and torch, except for defaults of options that the job leaves open.

@@ -7,14 +7,18 @@ from typing import Any
 from distsgd.errors import require
 
 NAME = re.compile(
-    r"(^|[_.])(secret|token|password|passwd|passphrase|jwt|auth|credentials?|(api|access|auth|job|private|secret)_?key)$",
+    r"(^|[_.])(secret|token|password|passwd|passphrase|psk|jwt|auth|credentials?"
+    r"|(api|access|auth|job|private|secret|(en|de)cryption|signing|license)_?key)$",
     re.IGNORECASE,
 )
 """The name of a variable or a setting that holds a secret."""
 _SUGGESTS = re.compile(
-    r"(^|[_.])(secrets?|token|password|pwd|pass|pat|key|auth|credentials?|connection)($|_)", re.IGNORECASE
+    r"(^|[_.])(secrets?|token|password|pwd|pass|pat|psk|key|auth|credentials?|connection)($|_)", re.IGNORECASE
 )
 """Such a name holds a secret only if its value looks random."""
+OF_NETWORK = ("NCCL_", "TORCH_NCCL_", "RCCL_", "GLOO_", "TORCH_GLOO_", "UCX_", "FI_", "OFI_NCCL_")
+"""The variables of the network's libraries begin like this. Runs record them, so a hint of a key is enough there."""
+_HINT = re.compile("KEY|PSK|SECRET|PASS|PWD|TOKEN|AUTH|CRED")
 OF_TEXT = re.compile(r"(^|[_.])([bc]os|eos|eot|end|start|stop|pad|unk|mask|sep|cls|special)_token$", re.IGNORECASE)
 REFERENCE = re.compile(r"\$\{oc\.env:\s*(\w+)\s*(?:,[^{}]*)?\}")
 SHORTEST = 12  # a shorter value may be part of a setting by chance
@@ -35,10 +39,22 @@ def is_name(name: str) -> bool:
 
 def is_kept_out(variable: str, key: str = "") -> bool:
     """Return whether a variable holds a secret, so that the setting `key` may have only a reference to it."""
-    value = os.environ.get(variable, "")
-    is_key = (_SUGGESTS.search(variable) or _SUGGESTS.search(key)) and _looks_random(value)
-    is_named = (is_name(variable) or is_name(key)) and not _is_harmless(value)
-    return bool(is_key or is_named or _SELF_EVIDENT.search(value))
+    return is_secret(variable, os.environ.get(variable, ""), key)
+
+
+def is_secret(variable: str, value: str, key: str = "") -> bool:
+    """Return whether this value of a variable is a secret. `key` is a setting that refers to the variable."""
+    is_random = (_SUGGESTS.search(variable) or _SUGGESTS.search(key)) and (_looks_random(value) or is_key(value))
+    is_of_network = variable.startswith(OF_NETWORK) and (is_key(value) or (_HINT.search(variable) and len(value) >= 8))
+    is_named = (is_name(variable) or is_name(key) or is_of_network) and not _is_harmless(value)
+    return bool(is_random or is_named or _SELF_EVIDENT.search(value))
+
+
+def is_key(value: str) -> bool:
+    """Return whether a value looks like random bytes in hex or base64, and not like a path."""
+    is_encoded = re.fullmatch(r"[\w+-][\w+/-]*=*|/[\w+/]*=+", value.strip())
+    runs = re.findall(r"[A-Za-z0-9+/]{16,}" if value.strip().endswith("=") else r"[A-Za-z0-9]{16,}", value)
+    return bool(is_encoded) and any(map(_looks_random, (run.lstrip("/") for run in runs)))
 
 
 def _looks_random(value: str) -> bool:
@@ -47,7 +63,7 @@ def _looks_random(value: str) -> bool:
 
 def _is_harmless(value: str) -> bool:
     """Return whether a value is a small number, a switch, or a path, which only says where a secret is."""
-    return bool(re.fullmatch(r"\d{0,6}|true|false", value.lower())) or os.path.exists(value)  # noqa: PTH110  never raises
+    return bool(re.fullmatch(r"\d{0,6}|0x0*[\da-f]{1,4}|true|false", value.lower())) or os.path.exists(value)  # noqa: PTH110  never raises
 
 
 def is_exposed(key: str, value: object) -> bool:
@@ -63,9 +79,9 @@ def is_exposed(key: str, value: object) -> bool:
     return is_named or removed(text) != text
 
 
-def has_reference(key: str, value: object) -> bool:
-    """Return whether a setting refers to a secret."""
-    return any(is_kept_out(name, key) for name in REFERENCE.findall(str(value)))
+def references(key: str, value: object) -> list[str]:
+    """Return the variables with secrets that a setting refers to."""
+    return [name for name in REFERENCE.findall(str(value)) if is_kept_out(name, key)]
 
 
 def removed(text: str) -> str:
