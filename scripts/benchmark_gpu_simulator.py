@@ -116,7 +116,8 @@ def warm_up(contestants: dict[tuple[str, str], Contestant]) -> None:
                 waiting.pop(name).send(signal.SIGSTOP)
             elif each.process.poll() is not None or time.monotonic() > end_s:
                 print(f"{': '.join(name)} has not started:\n{(each.folder / 'output').read_text()[-2000:]}", flush=True)
-                contestants.pop(name), waiting.pop(name).send(signal.SIGKILL)
+                waiting.pop(name).send(signal.SIGKILL)
+                del contestants[name]
 
 
 def main() -> None:

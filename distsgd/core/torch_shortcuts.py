@@ -152,10 +152,12 @@ def keep_shared(tensors: Iterable[Tensor]) -> Iterator[None]:
 
 def bytes_under(x: Tensor) -> Tensor:
     """Return the whole memory of a tensor as bytes, to read inside `keep_shared`. A lazy copy stays shared."""
-    storage = x.untyped_storage()
-    has_means = all(hasattr(torch._C, name) for name in ("_data_address", "_construct_storage_from_data_pointer"))
-    if HAS_LAZY_COPIES and has_means and torch._C._is_cow_tensor(x):
-        storage = torch._C._construct_storage_from_data_pointer(torch._C._data_address(x), x.device, storage.nbytes())
+    storage: Any = x.untyped_storage()
+    address, wrap = (
+        getattr(torch._C, name, None) for name in ("_data_address", "_construct_storage_from_data_pointer")
+    )
+    if HAS_LAZY_COPIES and address and wrap and torch._C._is_cow_tensor(x):
+        storage = wrap(address(x), x.device, storage.nbytes())
     return x.new_empty(0, dtype=torch.uint8).set_(storage)
 
 

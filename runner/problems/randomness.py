@@ -104,9 +104,9 @@ class ProcessGenerators:
 
         with _GLOBAL_GENERATOR, kept_generators():
             if rank in self.states:
-                of_python, (kind, key, *rest), of_torch = self.states[rank]
+                of_python, (kind, key, place, has_normal, normal), of_torch = self.states[rank]
                 random.setstate(of_python)
-                np.random.set_state((kind, np.array(key, np.uint32), *rest))
+                np.random.set_state((kind, np.array(key, np.uint32), place, has_normal, normal))
                 torch.set_rng_state(of_torch.cpu())
             else:
                 _seed_on_cpu(stream_seed(self.seed, "global generators", rank))

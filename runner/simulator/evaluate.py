@@ -19,7 +19,7 @@ from distsgd.runner.runs import own_values
 from distsgd.runner.runs.files import Row, finite
 from distsgd.runner.runtimes.metrics import Values
 from distsgd.runner.simulator.consensus import means_and_distances
-from distsgd.runner.simulator.gradients.backend import Samples
+from distsgd.runner.simulator.gradients.backend import Samples, Vectors
 from distsgd.runner.simulator.gradients.by_layers import Layers
 from distsgd.runner.simulator.task import Task
 from distsgd.runner.training.evaluation import (
@@ -155,9 +155,7 @@ class Evaluator:
             return self.backend.scores(self.task.replicas, xs[:, 0], (), samples)[:, None]
         return torch.stack([self._of_distinct(*each, samples) for each in zip(runs, xs, buffers, strict=True)])
 
-    def _of_distinct(
-        self, run: Evaluated, xs: Tensor | Sequence[Tensor], buffers: list[Buffers], samples: Samples
-    ) -> Tensor:
+    def _of_distinct(self, run: Evaluated, xs: Vectors, buffers: list[Buffers], samples: Samples) -> Tensor:
         """After a mean, neighbours are equal, and count once."""
         models = [*zip(xs, buffers or [{}] * len(xs), strict=True)]
         distinct, places = models[:1], [0]

@@ -67,7 +67,7 @@ class Task:
     def backend_choice(self) -> Choice:
         """The runs of a stack share it, unless a seed changes the wiring of a user's model."""
         if self.config.seed not in self._choices:
-            shared = self._like and self._like.backend_choice
+            shared = None if self._like is None else self._like.backend_choice
             is_alike = has_built_in_model(self.config) or self.config.seed in self._choices
             if shared is None or not (is_alike or shared.backend.fits(self.replicas)):
                 shared = choose(self.config, self.replicas, self.dataset, self._first_batch, self._is_preview)

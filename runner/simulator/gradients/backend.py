@@ -12,6 +12,7 @@ from distsgd.runner.data.dataset import Batch
 from distsgd.runner.simulator.gradients.replicas import Replicas
 from distsgd.runner.simulator.gradients.team import Draws, Team
 
+Vectors = Tensor | Sequence[Tensor]  # k models: a matrix (k, d), or its rows
 Samples = Callable[[], Iterable[Batch]]  # gives the same batches at each call
 
 
@@ -41,9 +42,8 @@ class Backend(ABC):
             return self._of_processes(xs, team, draws, out, scale)
         xs = xs[:, None].expand(-1, team.lanes, -1).flatten(0, 1)
         losses = self._of_processes(xs, team, draws, g := xs.new_empty(xs.shape), None)
-        losses, g = (each.unflatten(0, (len(out), -1)).mean(1) for each in (losses, g))
-        store(g, out, scale)
-        return losses
+        store(g.view(len(out), team.lanes, -1).mean(1), out, scale)
+        return losses.view(len(out), -1).mean(1)
 
     @abstractmethod
     def _of_processes(self, xs: Tensor, team: Team, draws: Draws, out: Tensor, scale: Tensor | None) -> Tensor:
@@ -55,7 +55,7 @@ class Backend(ABC):
         losses = self._of_processes(matrix, team, draws, out := torch.empty_like(matrix), None)
         return zip(losses.unbind(), out.unbind(), strict=True)
 
-    def scores(self, replicas: Replicas, xs: Sequence[Tensor], buffers: Sequence[Buffers], samples: Samples) -> Tensor:
+    def scores(self, replicas: Replicas, xs: Vectors, buffers: Sequence[Buffers], samples: Samples) -> Tensor:
         """Score models with their buffers on the same samples. Return the fields of `Score` as float64 (k, 4)."""
 
         def score(row: int) -> Tensor:

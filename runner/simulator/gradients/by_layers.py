@@ -7,7 +7,7 @@ from torch import Tensor
 
 from distsgd.core.member import Buffers
 from distsgd.runner.problems.quadratics import StackedSquares
-from distsgd.runner.simulator.gradients.backend import Backend, Samples
+from distsgd.runner.simulator.gradients.backend import Backend, Samples, Vectors
 from distsgd.runner.simulator.gradients.layers.model import StackedModel
 from distsgd.runner.simulator.gradients.replicas import Replicas
 from distsgd.runner.simulator.gradients.team import Draws, Team
@@ -38,7 +38,7 @@ class Layers(Backend):
         buffers, keys = team.joined_buffers, team.keys(draws)
         return self.model.gradients(xs.contiguous(), *team.batches(draws), out, buffers=buffers, keys=keys, scale=scale)
 
-    def scores(self, replicas: Replicas, xs: Sequence[Tensor], buffers: Sequence[Buffers], samples: Samples) -> Tensor:
+    def scores(self, replicas: Replicas, xs: Vectors, buffers: Sequence[Buffers], samples: Samples) -> Tensor:
         if isinstance(self.model, StackedSquares) or replicas.buffers:
             return super().scores(replicas, xs, buffers, samples)
         return self.model.scores(xs if isinstance(xs, Tensor) else torch.stack([*xs]), samples(), buffers={})

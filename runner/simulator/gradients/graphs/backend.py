@@ -10,7 +10,7 @@ from torch import Tensor
 
 from distsgd.core.member import Buffers
 from distsgd.runner.data.dataset import Batch
-from distsgd.runner.simulator.gradients.backend import Backend, Samples
+from distsgd.runner.simulator.gradients.backend import Backend, Samples, Vectors
 from distsgd.runner.simulator.gradients.graphs.passes import ScoringPass, TrainingPasses, probe_training
 from distsgd.runner.simulator.gradients.graphs.probe import CannotCaptureError
 from distsgd.runner.simulator.gradients.graphs.streams import Stream, side_by_side
@@ -76,7 +76,7 @@ class Graphs(Backend):
             self._training[replicas].adopt_buffers(replicas, ranks)
             yield self._training[replicas], ranks, rows
 
-    def scores(self, replicas: Replicas, xs: Sequence[Tensor], buffers: Sequence[Buffers], samples: Samples) -> Tensor:
+    def scores(self, replicas: Replicas, xs: Vectors, buffers: Sequence[Buffers], samples: Samples) -> Tensor:
         return torch.stack([self._totals(replicas, *each, samples()) for each in zip(xs, buffers, strict=True)])
 
     def _totals(self, replicas: Replicas, x: Tensor, buffers: Buffers, batches: Iterable[Batch]) -> Tensor:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from functools import partial
+from typing import Any
 
 import torch
 from torch import Tensor
@@ -52,7 +53,8 @@ class TrainingPasses:
 
     def _pass(self, replicas: Replicas, rank: int, buffers: Buffers) -> None:
         counters = self.found.counters
-        problem = replicas.holding(held := buffers | dict.fromkeys(counters))  # type: ignore[arg-type]
+        held: dict[str, Any] = buffers | dict.fromkeys(counters)  # BatchNorm skips a counter that is None
+        problem = replicas.holding(held)
         tensors = self.weights.lend(problem, rank)
         for layer in problem.dropouts:
             layer.generator = self._generators[rank][-1]

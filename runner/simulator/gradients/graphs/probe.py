@@ -40,7 +40,7 @@ class _Operators(TorchDispatchMode):
     """Lists operators with their arguments, and how they read each tensor."""
 
     def __init__(self, device: torch.device) -> None:
-        super().__init__()
+        super().__init__()  # type: ignore[no-untyped-call]
         self.device, self.obstacle = device, ""
         self.calls: list[str] = []
         self.readings = defaultdict[int, list[Reading]](list)

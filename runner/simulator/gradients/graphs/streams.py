@@ -9,7 +9,7 @@ import torch
 
 from distsgd.runner.simulator.gradients.graphs.probe import CannotCaptureError
 
-MUST_REGISTER = torch.__version__ < (2, 16)  # later versions find the generators of a capture themselves
+MUST_REGISTER = torch.__version__ < "2.16"  # later versions find the generators of a capture themselves
 
 
 class Stream:
