@@ -11,6 +11,7 @@ that of Vogels et al. 2021. It also holds with momentum and a changing rate, and
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import cycle, islice
 
 import torch
 
@@ -19,6 +20,8 @@ from distsgd.algorithms.topology import ROUNDING, Topology, matrix
 from distsgd.algorithms.worker import Vector, Worker
 
 LOWEST = -1 / 3 - ROUNDING  # below this eigenvalue of W, the workers' differences grow at any learning rate
+TRIED_STEPS = 1000
+GROWN = 1000  # from numbers of about 1
 
 
 @dataclass
@@ -60,13 +63,42 @@ class D2(Stepwise):
         s.x = x
         s.c = None
 
+    def needs_on_graph(self, topology: Topology) -> dict[str, object]:
+        """Return the settings without which D² diverges on this graph. Raise ValueError if it does so with any."""
+        if not _diverges(topology, self.lazy):
+            return {}
+        if self.lazy or _diverges(topology, lazy=True):
+            raise ValueError("D² diverges on it at any rate; use one symmetric matrix, such as topology=ring")
+        return {"lazy": True}
+
     def notes_on_graph(self, topology: Topology) -> list[str]:
-        """Return what keeps D² from converging on this graph."""
-        W = topology.at(0)
-        if topology.period > 1 or not W.symmetric:
-            return ["D² may diverge, because it assumes one symmetric matrix; use a graph such as topology=ring"]
-        if self.lazy or 2 * min(W.own) - 1 >= LOWEST:  # no eigenvalue is below that (Gershgorin)
-            return []
-        smallest = float(torch.linalg.eigvalsh(matrix(W))[0])
-        problem = f"D² diverges, because the matrix's smallest eigenvalue is {smallest:.4g}, which is below -1/3"
-        return [f"{problem}; add algorithm.lazy=true to mix with (W + I) / 2"] if smallest < LOWEST else []
+        note = "D² is proven only for one symmetric matrix, such as that of topology=ring"
+        return [] if _is_one_symmetric(topology) else [note]
+
+
+def _is_one_symmetric(topology: Topology) -> bool:
+    return topology.period == 1 and topology.at(0).symmetric
+
+
+def _diverges(topology: Topology, lazy: bool) -> bool:
+    """Return whether the workers' differences grow even without gradients."""
+    if not _is_one_symmetric(topology):
+        return _grows(topology, lazy)
+    W = topology.at(0)
+    if lazy or 2 * min(W.own) - 1 >= LOWEST:  # no eigenvalue is below that (Gershgorin)
+        return False
+    return float(torch.linalg.eigvalsh(matrix(W))[0]) < LOWEST
+
+
+def _grows(topology: Topology, lazy: bool) -> bool:
+    """Try the rule on one random number for each worker, because no theorem covers such a graph."""
+    matrices = (matrix(slot).to_sparse() for slot in topology.slots)
+    x = torch.randn(topology.size, 1, dtype=torch.float64, generator=torch.Generator().manual_seed(0))
+    c = torch.zeros_like(x)
+    for W in islice(cycle(matrices), TRIED_STEPS):
+        mixed = W @ (sent := x + c)
+        after = (mixed + sent) / 2 if lazy else mixed
+        x, c = after, after - x
+        if x.abs().max() > GROWN:
+            return True
+    return False

@@ -424,6 +424,7 @@ class Algorithm(Protocol):
         weak_on_text: (reason, better method), if its defaults train language models badly.
         short_run_momentum: (setting, value) of an outer momentum that works in short runs.
         notes_on_length(epochs, steps): returns notes about settings that a run of this length never reaches.
+        needs_on_graph(topology): returns the settings without which it diverges on this graph, or raises ValueError.
         notes_on_graph(topology): returns what may keep it from converging on this graph.
 
     Read before torch is imported, so they must be literals in the class's own body, in a file of algorithms/:

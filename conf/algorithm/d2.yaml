@@ -4,4 +4,4 @@ defaults:
 
 _target_: distsgd.algorithms.d2.D2
 worker: node
-lazy: false                # true: mix with (W + I) / 2, which suits any symmetric matrix
+lazy: false                # true: mix with (W + I) / 2, which suits any symmetric matrix; chosen where D² needs it

@@ -6,9 +6,11 @@ from typing import TYPE_CHECKING
 from distsgd.algorithms.topology import Graph
 from distsgd.core.conf import names
 from distsgd.core.conf.build import targets
-from distsgd.core.conf.graphs import graph_for, make_schedule, topologies_in
+from distsgd.core.conf.graphs import graph_for, make_schedule, needed_settings, topologies_in
 from distsgd.core.graphs.naming import file_name, is_file
 from distsgd.core.graphs.weights import Tell, fingerprint
+from distsgd.errors import as_typed
+from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError, RunFailedError, require
 from distsgd.runner.settings.identity import UNKNOWN, chosen
@@ -27,7 +29,9 @@ def make_graph(
 
 
 def resolve_graph(config: Config, algorithm: "Algorithm", iterations_per_epoch: int) -> None:
-    """Check the graph, and fill in `graph_fingerprint` unless it is built in."""
+    """Fit the method to the graph and check both. Fill in `graph_fingerprint` unless the graph is built in."""
+    if hasattr(algorithm, "needs_on_graph"):
+        algorithm = _fitted(config, algorithm, iterations_per_epoch)
     make_graph(config, algorithm, config.workers, iterations_per_epoch, note)
     if is_file(node := config.topology):  # the run may be continued from another folder
         node.update(name=file_name(node), path=str(Path(node["path"]).expanduser().absolute()))
@@ -37,6 +41,18 @@ def resolve_graph(config: Config, algorithm: "Algorithm", iterations_per_epoch: 
     is_steady = is_file(node) or found == _fingerprint(config)
     problem = "gives another graph at each call, but every process must get the same one"
     require(is_steady, "topology", chosen(config, "topology"), problem, "give it a fixed seed")
+
+
+def _fitted(config: Config, algorithm: "Algorithm", iterations_per_epoch: int) -> "Algorithm":
+    """Give the method the settings without which it would diverge on the graph, unless others were typed."""
+    graph, name = make_graph(config, algorithm, config.workers, iterations_per_epoch), str(chosen(config, "topology"))
+    assert graph is not None
+    for key, value in needed_settings(graph, algorithm, name).items():
+        if f"algorithm.{key}" not in config.typed:
+            config.algorithm[key] = value
+            setting = f"algorithm.{key}={as_typed(value)}"
+            note(f"topology={name}: {chosen(config, 'algorithm')} runs with {setting}, or it would diverge")
+    return make_algorithm(config)
 
 
 def check_graph(config: Config) -> None:

@@ -11,7 +11,7 @@ lazy import numpy as np
 from distsgd.runner.report.formats import csv_lines
 from distsgd.runner.runs import own_values
 from distsgd.runner.runs.differences import differing
-from distsgd.runner.runs.divergence import has_diverged, without_scores
+from distsgd.runner.runs.divergence import as_scored
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.metrics import METRICS, NOT_IN_ALL_RUNS, SCORES, score_key, why_missing
@@ -204,7 +204,7 @@ def _with_evaluations(runs: Sequence[Run]) -> tuple[list[tuple[Run, list[Row]]],
 def scored_evaluations(run: Run) -> tuple[list[Row], str | None]:
     """Return a finished run's evaluations with the scores of its evaluated model, and what is wrong with the file."""
     rows, problem = _complete_evaluations(run)
-    rows = [without_scores(row) if has_diverged(row) else row for row in rows]
+    rows = as_scored(rows, run.values.get("diverged_at"))
     for row in rows:
         row |= own_scores(row, run.values)
         row["error"] = None if row["top1"] is None else 1 - row["top1"]

@@ -11,6 +11,7 @@ from distsgd.runner.report.alike import METHOD_KEYS, followers, kept_apart
 from distsgd.runner.report.best import with_best
 from distsgd.runner.report.cautions import cautions
 from distsgd.runner.report.derived import TUNED, Frame, column_of, said_once, share_settings, tuned_column
+from distsgd.runner.report.edges import EDGE, edge_note, with_edges
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.report.over_a_run import notes_on
 from distsgd.runner.report.provenance import with_provenance
@@ -19,7 +20,16 @@ from distsgd.runner.report.unfinished import reason_of, status_of, why
 from distsgd.runner.runs import own_values
 from distsgd.runner.runs.differences import differing
 from distsgd.runner.runs.files import Row
-from distsgd.runner.runs.metrics import EVALUATED, METRICS, TO_A_TARGET, header_of, metric_of, score_key, why_missing
+from distsgd.runner.runs.metrics import (
+    EVALUATED,
+    METRICS,
+    TO_A_TARGET,
+    header_of,
+    metric_of,
+    score_key,
+    why_missing,
+    written,
+)
 from distsgd.runner.runs.order import grouped, is_number, natural_order, shorten
 from distsgd.runner.runs.run import Run
 from distsgd.runner.runs.throughput import SPEEDS
@@ -108,7 +118,7 @@ def comparison(frame: Frame, by: Sequence[str] | None = None, values: Sequence[s
     frames.check_keys("--by", by, frame)
     frame, values = _checked_values(frame, values, most=None)
     frame, keys = (said_once(frame, by), by) if by else frames.default_keys(frame)
-    frame, keys = kept_apart(frame, keys, values)
+    frame, keys = kept_apart(with_edges(frame), keys, values)
     means = frames.fold(frame, keys, values)
     groups = grouped(frame, keys)
     tuned = _tuned(frame, keys, values)
@@ -116,7 +126,7 @@ def comparison(frame: Frame, by: Sequence[str] | None = None, values: Sequence[s
     rows = [
         [
             *(Cell(mean[column.key]) for column in columns),
-            *(Cell(frames.chosen_for(runs, key)) for key in tuned),
+            *(_tuned_cell(runs, key) for key in tuned),
             *(_mean(mean, value, runs) for value in values),
         ]
         for mean, runs in zip(means, groups.values(), strict=True)
@@ -143,7 +153,7 @@ def pivot(frame: Frame, rows: str, columns: str, values: Sequence[str] | None = 
     repeated = [columns] if {*METHOD_KEYS} & {*asked} else [*asked, columns]  # a method's own row is shown once
     for key in repeated:
         frame = spread(frame, key, [other for other in (*asked, columns) if other != key])
-    frame, keys = kept_apart(frame, [*asked, columns], values)
+    frame, keys = kept_apart(with_edges(frame), [*asked, columns], values)
     tops = grouped(frame, [columns])
     models = {top: sorted({run["evaluated_model"] for run in group}) for (top,), group in tops.items()}
     # If the evaluated model was added as a key but each column has only one, the headers name it instead.
@@ -166,7 +176,7 @@ def pivot(frame: Frame, rows: str, columns: str, values: Sequence[str] | None = 
         body.append([*map(Cell, side)])
         for top, own in cells.items():
             body[-1] += [_grid_cell(means.get((*side, top), {}), value, own) for value in values]
-            body[-1] += [Cell(frames.chosen_for(own, key)) for key in tuned]
+            body[-1] += [_tuned_cell(own, key) for key in tuned]
         reasons.append(_why_in_cells(columns, cells))
     title = f"{', '.join(map(header_of, asked))} by {header_of(columns)}"
     title += f": {shown[0].header}" if len(values) == 1 else ""
@@ -219,6 +229,7 @@ def _completed(table: Table, groups: Sequence[list[Row]], reasons: Sequence[str]
     others = [key for key in varied if key not in (*keys, "seed", *METRICS)]
     others = [key for key in others if key != "algorithm" or "method" not in keys]
     taken = {column.key for column in table.columns if not column.measured}
+    others += ["at_edge"] if any(run["at_edge"] for runs in groups for run in runs) else []
     added = [key for key in dict.fromkeys([*others, *BASIC]) if key not in taken]
 
     def listed(runs: list[Row], key: str) -> Any:
@@ -246,6 +257,12 @@ def _tuned(frame: Frame, keys: Sequence[str], values: Sequence[str]) -> list[str
     return [key for key in frames.tuned_in(frame) if shown.isdisjoint([key, tuned_column(key)])]
 
 
+def _tuned_cell(runs: Frame, key: str) -> Cell:
+    value = frames.chosen_for(runs, key)
+    is_marked = any(key in run["at_edge"] for run in runs)
+    return Cell(value, name=f"{written(value, None, 'count')} {EDGE}" if is_marked else None)
+
+
 def _tuned_column(key: str) -> Column:
     return Column(tuned_column(key), tuned_column(key).replace("_", " ", 1), "count")
 
@@ -254,6 +271,8 @@ def _exported(row: Row, key: str) -> Any:
     """Return a setting as the run has it, whatever the other runs of the table are."""
     if key in ("provenance", "reason"):
         return row.get(key) or ""
+    if key == "at_edge":
+        return " ".join(row[key])
     run = row["run"]
     return run.values.get(key) if key in ("method", "settings") else run.settings.get(key, run.values.get(key))
 
@@ -272,7 +291,8 @@ def target_sentence(target: frames.Target, judged_by: Sequence[str]) -> str:
 def _notes(frame: Frame, keys: Sequence[str], values: Sequence[str], cells: list[list[Cell]]) -> list[str]:
     notes = followers(frame, keys) + _missed_note(frame, keys, values)
     runs = [*filter(frames.has_finished, once_each(frame))]
-    notes += cautions(runs) + notes_on(values) + frames.diverged_note(runs) + frames.stopped_note(runs)
+    notes += cautions(runs) + edge_note(runs) + notes_on(values)
+    notes += frames.diverged_note(runs) + frames.stopped_note(runs)
     for value in values:
         lacking = sum(run[value] is None for run in runs)
         if lacking and (reason := why_missing(value)):

@@ -95,26 +95,27 @@ def with_stand_ins(runs: Iterable[Run]) -> list[Run]:
     """Replace the unfinished runs by their stand-ins, and add one for each search that has no final run."""
     runs = [*map(stand_in, runs)]
     finals = [run for run in runs if run.values.get("tuned")]
-    ended = {*map(_search_of, finals)}
-    searches = [trials for search, trials in _searches(runs).items() if search not in ended]
-    return [*runs, *filter(None, (_of_trials(trials, finals) for trials in searches))]
+    ended = {*map(search_of, finals)}
+    open_ones = [trials for search, trials in searches(runs).items() if search not in ended]
+    return [*runs, *filter(None, (_of_trials(trials, finals) for trials in open_ones))]
 
 
 def of_searches(configs: Iterable[Config], runs: Iterable[Run]) -> list[Run]:
     """Return the stand-ins for final runs whose searches have chosen nothing. `runs` include the trials."""
-    searches = _searches(map(stand_in, runs))
+    trials = searches(map(stand_in, runs))
     finals = [stand_in(Run(run_folder(config), "", "foreign"), config) for config in configs]
-    return [_untuned(run, run.known, searches.get(_search_of(run), [])) for run in finals if isinstance(run, StandIn)]
+    return [_untuned(run, run.known, trials.get(search_of(run), [])) for run in finals if isinstance(run, StandIn)]
 
 
-def _searches(runs: Iterable[Run]) -> dict[Key, list[Run]]:
-    searches: dict[Key, list[Run]] = {}
+def searches(runs: Iterable[Run]) -> dict[Key, list[Run]]:
+    """Return the trials among these runs, by their `search_of`."""
+    trials: dict[Key, list[Run]] = {}
     for run in filter(is_trial, runs):
-        searches.setdefault(_search_of(run), []).append(run)
-    return searches
+        trials.setdefault(search_of(run), []).append(run)
+    return trials
 
 
-def _search_of(run: Run) -> Key:
+def search_of(run: Run) -> Key:
     """Return what the trials of a search have in common with its final runs."""
     setup = [key for key in _SETUP if key != "epochs" or not _counts_steps(run)]
     values = run.values | {"variant": ", ".join(sorted(_untuned_in(run, "variant")))}

@@ -84,6 +84,11 @@ def of_preset(preset: str, results_dirs: Iterable[Path]) -> tuple[dict[str, Run]
     return runs, [f"skipped {run.problem}" for run in found if run.problem]
 
 
+def runs_in(folder: Path, group: str) -> list[Run]:
+    """Return the runs in the folder of a group, such as results/runs/sgp/virtual for `sgp/virtual`."""
+    return _runs_below(folder, (folder, *folder.parents)[len(Path(group).parts)])
+
+
 def read_run(run: Run) -> Run:
     """Read the run's folder again."""
     try:

@@ -17,7 +17,7 @@ from distsgd.errors import require
 from distsgd.runner.machine.locks import deserted, lock_file
 from distsgd.runner.runs import configured, own_values
 from distsgd.runner.runs.differences import settings_in_file
-from distsgd.runner.runs.divergence import diverged_since, has_diverged, without_scores
+from distsgd.runner.runs.divergence import blown_up_since, diverged_since, has_diverged, without_scores
 from distsgd.runner.runs.files import Row, json_or_problem, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.metrics import METRICS, has_accuracy, has_optimum, score_key
@@ -135,7 +135,9 @@ class Run:
         values["evaluated_model"] = values.get("evaluated_model") or "mean"
         if "diverged_at" not in summary and has_diverged(summary):
             values["diverged_at"] = diverged_since(read_evaluations(self)[0]) or summary.get("iterations") or 0
-        if values.setdefault("diverged_at", None) is not None:
+        if values.get("diverged_at") is None:  # earlier releases did not look for that
+            values["diverged_at"] = blown_up_since(summary, lambda: read_evaluations(self, from_start=True)[0])
+        if values["diverged_at"] is not None:
             values = without_scores(values)
         if not has_accuracy(summary):
             values |= {key: None for key in values if "top1" in key}
@@ -218,6 +220,8 @@ def _mismatch(rows: list[Row], summary: Row) -> str | None:
 def write_summary(folder: Path, summary: Row) -> None:
     """Finish a run. Its evaluations must be on the disk, and are counted so that a loss of some can be noticed."""
     rows, _ = read_evaluations(Run(folder, "", "running"), from_start=True)
+    if summary.get("diverged_at") is None and (step := blown_up_since(summary, lambda: rows)) is not None:
+        summary = summary | {"diverged_at": step}
     write_json(RunFolder(folder).summary_file, summary | {"evaluation_count": len(rows)})
 
 

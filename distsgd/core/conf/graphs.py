@@ -15,7 +15,7 @@ from distsgd.core.graphs.naming import file_name, is_file
 from distsgd.core.graphs.objects import as_topology
 from distsgd.core.graphs.weights import Tell, disconnection
 from distsgd.core.survival import methods_in
-from distsgd.errors import ConfigError, require
+from distsgd.errors import ConfigError, as_typed, require
 
 IN_PAIRS = "bipartite_exponential"
 
@@ -144,6 +144,7 @@ def graph_for(
         assert isinstance(graph, Topology)
         return _spanning_tree(graph, name, method, tell)
     if tell is not None:
+        _refuse_divergence(graph, algorithm, name, method)
         _warn(graph, algorithm, name, tell)
     return graph
 
@@ -211,6 +212,22 @@ def _spanning_tree(graph: Topology, name: str, method: str, tell: Tell | None) -
         kept = f"the shortest paths to worker 0: {graph.size - 1} of the {links} links"
         tell(f"topology={name}: {method} needs a tree, so it uses only {kept}")
     return Topology(graph.name, [Mixing.metropolis([above[i]] if i else [] for i in range(graph.size))])
+
+
+def needed_settings(graph: Topology | Phases, part: Any, name: str) -> dict[str, object]:
+    """Return the settings without which a method, apart from those inside it, diverges on a graph."""
+    topologies = topologies_in(graph) if hasattr(part, "needs_on_graph") else []
+    try:
+        return {key: value for each in topologies for key, value in part.needs_on_graph(each).items()}
+    except ValueError as error:
+        raise ConfigError("topology", name, str(error)) from error
+
+
+def _refuse_divergence(graph: Topology | Phases, algorithm: object, name: str, method: str) -> None:
+    for part in methods_in(algorithm):
+        for key, value in needed_settings(graph, part, name).items():
+            problem = f"{method} diverges on it at any rate with {key}={as_typed(getattr(part, key))}"
+            raise ConfigError("topology", name, problem, f"set {key}={as_typed(value)} in {type(part).__name__}")
 
 
 def _warn(graph: Topology | Phases, algorithm: object, name: str, tell: Tell) -> None:

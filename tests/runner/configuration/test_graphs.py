@@ -162,7 +162,7 @@ def test_d2_runs_without_a_note_down_to_an_eigenvalue_of_minus_a_third(typed):
 @pytest.mark.parametrize(
     ("typed", "fact"),
     [
-        ("algorithm=d2 topology=torus nodes=16", "-0.6"),
+        ("algorithm=d2 topology=torus nodes=16", "lazy=true"),
         ("algorithm=d2 topology=one_peer_exponential", "symmetric"),
         ("algorithm=relaysgd topology=ring nodes=6", "5 of the 6 links"),
     ],
@@ -170,6 +170,19 @@ def test_d2_runs_without_a_note_down_to_an_eigenvalue_of_minus_a_third(typed):
 def test_a_graph_that_suits_a_method_badly_gets_a_note(typed, fact):
     [note] = noted(typed)
     assert fact in note
+
+
+@pytest.mark.parametrize("graph", ["torus", "hypercube", "one_peer_exponential"])
+def test_d2_is_lazy_where_it_would_diverge(graph):
+    typed = f"algorithm=d2 topology={graph} nodes=16 launcher=simulated gpus_per_node=1".split()
+    assert content(configure(*typed)) == content(configure(*typed, "algorithm.lazy=true"))
+    with refused("topology", graph, mentions=["lazy=true"]):
+        configure(*typed, "algorithm.lazy=false")
+
+
+def test_d2_is_refused_where_it_diverges_anyway():
+    with refused("topology", "static_exponential", mentions=["diverges"]):
+        noted("algorithm=d2 topology=static_exponential nodes=16")
 
 
 @dataclass
