@@ -7,8 +7,9 @@ import inspect
 from collections.abc import Mapping
 
 from distsgd.core.conf import names
-from distsgd.core.conf.build import locate, parameters_of
+from distsgd.core.conf.build import build, locate, parameters_of
 from distsgd.core.graphs.naming import is_file
+from distsgd.runner.configuration.tuning import ANY_RATE, is_open
 from distsgd.runner.data import LOADERS
 from distsgd.runner.settings.identity import (
     CAME_BESIDE,
@@ -20,15 +21,20 @@ from distsgd.runner.settings.identity import (
 )
 from distsgd.runner.settings.schema import Config, Node
 
+READ_BY_THE_RUNNER = ("lr", "momentum", "betas", "weight_decay")  # of an optimizer; its other defaults stay unsaid
+OF_THE_RUNNER = ("_target_", "reference_lr", "clip_norm")
+
 
 def drop_unused_settings(config: Config) -> None:
     """Drop inherited settings that a dataset or model does not require, or that another class does not accept."""
-    for group in ("dataset", "model", "topology", "sampling", "schedule", "compression"):
+    if "optimizer._target_" in config.typed and "optimizer" not in config.typed:
+        _begin_at_own_defaults(config)
+    for group in ("dataset", "model", "topology", "sampling", "schedule", "compression", "optimizer"):
         if chosen(config, group) == config.choices.get(group) or is_file(config[group]):
             continue
         node = config[group]
         required = {name for name, each in _parameters(node, group).items() if each.default is each.empty}
-        for key in ledger_entry(config, group).keys() & node.keys() - {"_target_"}:
+        for key in ledger_entry(config, group).keys() & node.keys() - {*OF_THE_RUNNER}:
             is_used = key in required if group in ("dataset", "model") else _accepts(node, group, key)
             if not is_used and f"{group}.{key}" not in config.typed:
                 del node[key]
@@ -36,6 +42,39 @@ def drop_unused_settings(config: Config) -> None:
         _drop_newer_dataset_settings(config)
     if not str(config.model.get("_target_")).startswith("distsgd.models."):
         _drop_newer_settings(config, "model")
+
+
+def _begin_at_own_defaults(config: Config) -> None:
+    """Give an optimizer that is named as a class its own defaults, whichever option the method or the model brings.
+
+    The class becomes the option. Under that of the ledger, a missing momentum would have the identity of its default.
+    """
+    name = names.short(str(config.optimizer["_target_"]))
+    if config.choices["optimizer"] == name:
+        return
+    config.choices["optimizer"] = name
+    typed = {key.split(".")[1] for key in config.typed if key.startswith("optimizer.")}
+    typed -= {"lr"} if is_open(config) and "optimizer.lr" in config.tuning.keys else set()
+    given = {key: value for key, value in config.optimizer.items() if key in typed}
+    declared = {key: each.default for key, each in _parameters(given, "optimizer").items() if key in READ_BY_THE_RUNNER}
+    node = {key: value for key, value in declared.items() if isinstance(value, int | float)}
+    node |= {key: [*value] for key, value in declared.items() if isinstance(value, tuple)}
+    if given.get("reference_lr") is not None:
+        node["lr"] = None
+    elif "lr" not in declared | given:
+        node["lr"] = _rate_once_built(given)
+    elif "lr" not in node and is_open(config):  # it has no default, and the search must begin somewhere
+        node["lr"] = ANY_RATE
+    config["optimizer"] = {"_target_": given["_target_"], "lr": None} | node | given
+
+
+def _rate_once_built(node: Node) -> float | None:
+    """Return the default rate of a class that hands its arguments on to another."""
+    import torch
+
+    settings = {key: value for key, value in node.items() if key not in ("reference_lr", "clip_norm")}
+    rate = getattr(build(settings, "optimizer", [torch.nn.Parameter(torch.zeros(1))]), "defaults", {}).get("lr")
+    return None if rate is None else float(rate)
 
 
 def drop_unused_method_settings(config: Config) -> None:

@@ -17,7 +17,8 @@ METHOD = "from distsgd.algorithms.allreduce import AllReduce\nclass Method(AllRe
 
 
 @pytest.mark.parametrize(
-    "choice", ["algorithm._target_=colon_module:Method", "algorithm=mine", "optimizer._target_=torch.optim:SGD"]
+    "choice",
+    ["algorithm._target_=colon_module:Method", "algorithm=mine", "optimizer=sgd optimizer._target_=torch.optim:SGD"],
 )
 def test_a_run_with_a_colon_is_found_and_resumed(choice, tmp_path, monkeypatch):
     environment = unpack(SECOND, tmp_path / "release")
@@ -28,7 +29,15 @@ def test_a_run_with_a_colon_is_found_and_resumed(choice, tmp_path, monkeypatch):
     for name, text in files.items():
         Path(name).parent.mkdir(parents=True, exist_ok=True)
         Path(name).write_text(text)
-    line = [choice, "nodes=1", "launcher=local", "device=cpu", "steps=8", "checkpoint_every=5", "--config-dir=conf"]
+    line = [
+        *choice.split(),
+        "nodes=1",
+        "launcher=local",
+        "device=cpu",
+        "steps=8",
+        "checkpoint_every=5",
+        "--config-dir=conf",
+    ]
     subprocess.run([sys.executable, "-m", "distsgd", *line], env=environment, check=True)
     [run] = Path("results/runs").glob("*/[!.]*/")
 
