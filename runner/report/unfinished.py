@@ -54,6 +54,10 @@ class StandIn(Run):
     def _keys(self) -> Collection[str]:
         return dotted(self.config)
 
+    @cached_property
+    def _method(self) -> Row:
+        return self.config.get("algorithm") or {}
+
 
 def stand_in(run: Run, config: Config | None = None) -> Run:
     """Return the stand-in for an unfinished run, or the run itself if it has finished or its settings are unknown."""

@@ -3,10 +3,11 @@
 A word is left out of the cells to which it does not apply, if it applies to another. So in
 `-m algorithm=allreduce,dpsgd algorithm.period=1,4 topology=ring,tree topology.children=3`, AllReduce runs once, and
 only the tree has children. A word that applies to no cell stays, and is refused as in a single run.
+A short name or a letter sets in each cell what it would set in that cell alone.
 """
 
 import copy
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from distsgd.core.conf import letters, names
@@ -24,10 +25,10 @@ from distsgd.runner.settings.schema import Composed, Config, Node
 Words = tuple[str, ...]
 OF_THE_RUNNER = {
     *(f"algorithm.{key}" for key in RUNNER_KEYS),
-    *("topology.weights", "sampling.seed", "optimizer.clip_norm", "optimizer.reference_lr"),
+    *("topology.weights", "sampling.seed", "optimizer.lr", "optimizer.clip_norm", "optimizer.reference_lr"),
 }
 """The runner reads these settings itself, so a user's class has them without such an argument."""
-WITHOUT_BASE = ("topology", "model")  # a user's class has none of the settings of the option that it replaces
+WITHOUT_BASE = ("topology", "model", "optimizer")  # a user's class has no setting of the option that it replaces
 
 
 @dataclass(frozen=True)
@@ -42,6 +43,7 @@ def fitted(cells: Sequence[Words], misfits_of: Callable[[Words], Mapping[str, Mi
     """Return the words of each different cell."""
     pairs = [(words, misfits_of(words)) for words in cells]
     used = {Setting.of(word).key for words, misfits in pairs for word in words if word not in misfits}
+    used |= {Setting.of(word).key for _, misfits in pairs for word, misfit in misfits.items() if misfit.instead}
 
     def fit(word: str, misfit: Misfit | None) -> Words:
         if misfit is None or Setting.of(word).key not in used:
@@ -66,24 +68,43 @@ def foreign_settings(
         if group not in choices or not name or name.endswith("_target_"):
             continue
         target = typed.get(f"{group}._target_")
-        if not (_takes(target, key, options) if target else has(options, key) or word.startswith("+")):
-            option = target or typed.get(group) or choices[group]
-            reason = f"{key}: does not apply to {group}={option}, which runs without it"
-            own = _in_its_terms(key, options, target, short_names)
-            misfits[word] = Misfit(reason, (f"{own}={value}",) if own and own not in typed else ())
+        short = next((short for short, full in short_names if full == key and group == "algorithm"), None)
+        own = _in_its_terms(word, short, options, target)
+        if own == key:
+            continue
+        option = f"{group}={target or typed.get(group) or choices[group]}"
+        if own is None and group == "algorithm" and not target:
+            _refuse_missed_period(short, name, options[group], option, typed)
+        reason = f"{short or key}: does not apply to {option}, which runs without it"
+        misfits[word] = Misfit(reason, (f"{own}={value}",) if own and own not in typed else ())
     return misfits
 
 
-def _in_its_terms(key: str, options: Node, target: str | None, short_names: ShortNames) -> str | None:
-    """Translate a letter: H=4 sets the method's period, wherever that is, and algorithm.H=4 what its paper calls H."""
-    name = next((name for name, full in short_names if full == key and name in letters.PERIODS), None)
+def _in_its_terms(word: str, short: str | None, options: Node, target: str | None) -> str | None:
+    """Return the key that a word sets in a cell, if any. `short` is its name as typed, if that was short.
+
+    H=4 sets the method's period, wherever that is, and algorithm.H=4 what its paper calls H.
+    """
+    key = Setting.of(word).key
     if target:
-        is_period = name and key.startswith("algorithm.") and _takes(target, letters.PERIOD, options)
-        return letters.PERIOD if is_period else None
-    if name and (meant := letters.keys_called(name, dotted(options))):
-        return meant[0]
+        meant = [key, *([letters.PERIOD] if short in letters.PERIODS else [])]
+        return next((each for each in meant if _takes(target, each, options)), None)
+    if short:
+        method = options["algorithm"]
+        return next(iter(letters.keys_called(short, dotted({"algorithm": method}), method)), None)
+    if has(options, key) or word.startswith("+"):
+        return key
     path, _, letter = key.rpartition(".")
     return letters.key_for(letter, node, path) if isinstance(node := select(options, path), dict) else None
+
+
+def _refuse_missed_period(short: str | None, name: str, method: Node, option: str, typed: Collection[str]) -> None:
+    """Refuse a letter for the period that misses a method which has one, because it would look immune to it."""
+    is_period = short in (*letters.PERIODS, "T") or name in ("H", "K")
+    own = [f"algorithm.{key}" for key in letters.SYNONYMS[letters.BETWEEN] if key in method]
+    if is_period and own and not any(key in typed for key in own):
+        remedy = f"also write {' or '.join(own)}, or give it a sweep of its own"
+        raise ConfigError(short or f"algorithm.{name}", ..., f"would not reach the period of {option}", remedy)
 
 
 def _takes(target: str, key: str, options: Node) -> bool:

@@ -1,6 +1,7 @@
 """Expand short names of keys: lr=0.1 means optimizer.lr=0.1 if only one chosen option has such a key.
 
 The letters of a method's paper are short names too: H=100 and algorithm.H=100 mean algorithm.period=100.
+If the methods of a sweep have different keys for a name, it stays algorithm.H, and `fitting` translates it for each.
 """
 
 from collections.abc import Callable, Sequence
@@ -55,6 +56,7 @@ def in_full(request: Request, lines_of: Callable[[Request], list[Request]] = lam
         key = _full_key(setting, configs) if setting in short else _key_of_letter(setting.key, configs)
         return Setting(key, setting.value) if key else setting
 
+    _refuse_two_letters(short, configs)
     settings = tuple(map(expand, request))
     names = tuple((typed.key, full.key) for typed, full in zip(request, settings, strict=True) if typed in short)
     return replace(request, settings=settings, short_names=names)
@@ -72,6 +74,18 @@ def _arguments_called(name: str, config: Settings) -> set[str]:
     targets = {key: select(config, key) for key in config.typed if key.endswith("._target_") and has(config, key)}
     classes = {key.removesuffix("._target_"): target for key, target in targets.items() if target}
     return {f"{path}.{name}" for path, target in classes.items() if name in parameters_of(locate(target, path))}
+
+
+def _refuse_two_letters(short: Sequence[Setting], configs: Sequence[Composed]) -> None:
+    """Refuse H=100 tau=5 if both stand for the same key of a method, because one would be lost."""
+    names = sorted({each.key for each in short} & {*letters.PERIODS})
+    for config in configs if len(names) > 1 else ():
+        seen: dict[str, str] = {}
+        for name in names:
+            for key in _meant(name, config):
+                if not key.endswith(f".{name}") and seen.setdefault(key, name) != name:
+                    problem = f"both mean {key} of algorithm={config.choices['algorithm']}"
+                    raise ConfigError(f"{seen[key]} and {name}", ..., problem, "write the full keys")
 
 
 def _is_short(setting: Setting) -> bool:
@@ -122,18 +136,25 @@ def _keys(config: Composed) -> set[str]:
     return {key for key in dotted(config) if key.partition(".")[0] not in unused}
 
 
+def _meant(name: str, config: Composed) -> list[str]:
+    return letters.keys_called(name, _keys(config), config.algorithm)
+
+
 def _full_key(setting: Setting, configs: Sequence[Composed]) -> str | None:
     """Return the key that a short name means, or refuse it with a hint. Return None to let Hydra refuse it."""
     name, keys = setting.key, sorted({key for config in configs for key in _keys(config)})
-    meant = letters.keys_called(name, keys)
+    of_each = [_meant(name, config) for config in configs]
+    meant = sorted({key for own in of_each for key in own})
+    if len(meant) > 1 and max(map(len, of_each)) == 1 and all(key.startswith("algorithm.") for key in meant):
+        meant = [f"algorithm.{name}"]
     if f"{name}s" in TOP:  # epoch is probably a typo for epochs
         if not meant:
             return None
         meant.insert(0, f"{name}s")
     if len(meant) > 1:
         raise setting.refusal(f"could be {' or '.join(meant)}", "write one of them")
-    if full := meant[0] if meant else _key_of_letter(f"algorithm.{name}", configs):
-        return full
+    if meant:
+        return meant[0]
     for config in configs:
         if advice := letters.advice(name, config.algorithm, "algorithm"):
             raise setting.refusal(f"there is no such key of algorithm={config.choices['algorithm']}", advice)

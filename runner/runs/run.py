@@ -95,13 +95,19 @@ class Run:
 
     def key_for(self, name: str) -> str:
         """Return the key that H, K or tau would set in this run, such as algorithm.period. Other names stay."""
-        keys = letters.keys_called(name, self._keys) if name in letters.PERIODS else []
+        keys = letters.keys_called(name, self._keys, self._method) if name in letters.PERIODS else []
         require(len(keys) < 2, name, ..., f"could be {' or '.join(keys)}", "write one of them")
         return keys[0] if keys else name
 
     @property
     def _keys(self) -> Collection[str]:
         return self.settings
+
+    @cached_property
+    def _method(self) -> Row:
+        with contextlib.suppress(*configured.UNREADABLE):
+            return {**configured.part(RunFolder(self.folder).config_file, "algorithm")["algorithm"]}
+        return {}
 
     @cached_property
     def values(self) -> Row:

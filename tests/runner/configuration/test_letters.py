@@ -45,6 +45,42 @@ def test_a_sweep_sets_each_period_as_a_single_run_does(letter):
     assert methods(f"-m algorithm={','.join(names)} {letter}=77,99") == alone
 
 
+@pytest.mark.parametrize("name", ["H", "K", "tau", "period"])
+def test_a_name_for_the_period_reaches_each_methods_own(name):
+    keys = {"local_sgd": "period", "easgd": "tau", "sasgd": "T", "gossip_push": "comm_interval"}
+    swept = methods(f"-m algorithm={','.join(keys)} {name}=77")
+    assert [each[key] for each, key in zip(swept, keys.values(), strict=True)] == [77] * 4
+
+
+@pytest.mark.parametrize(
+    ("method", "word"),
+    [("sgp", "tau"), ("sgp", "algorithm.tau"), ("streaming_diloco", "algorithm.tau"), ("post_local_sgd", "period")],
+)
+@pytest.mark.parametrize("other", ["allreduce", "easgd", "local_sgd", "slowmo_sgp", "diloco"])
+def test_what_a_word_does_never_depends_on_the_other_methods(method, word, other):
+    assert methods(f"-m algorithm={method},{other} {word}=7")[:1] == methods(f"algorithm={method} {word}=7")
+
+
+def test_a_letter_does_not_set_a_key_that_it_means_only_in_another_method():
+    assert methods("-m algorithm=diloco,sparseloco,allreduce mu=0.25")[2:] == methods("algorithm=allreduce")
+    assert methods("-m algorithm=slowmo,sparseloco beta=0.25")[1:] == methods("algorithm=sparseloco")
+
+
+@pytest.mark.parametrize(
+    ("typed", "key"),
+    [
+        ("-m algorithm=local_sgd,hier_avg H=1,16", "H"),
+        ("-m algorithm=local_sgd,downpour tau=1,16", "tau"),
+        ("-m algorithm=sasgd,local_sgd T=1,16", "T"),
+        ("-m algorithm=local_sgd,easgd algorithm.H=1,16", "algorithm.H"),
+        ("algorithm=streaming_diloco H=100 tau=5", "H and tau"),
+    ],
+)
+def test_a_period_that_would_be_missed_is_refused(typed, key):
+    with refused(key):
+        methods(typed)
+
+
 @pytest.mark.parametrize("typed", ["tau=77 period=99", "period=99 tau=77", "period=99 algorithm.tau=77"])
 def test_a_typed_key_wins_over_another_methods_letter(typed):
     easgd, local_sgd = methods(f"-m algorithm=easgd,local_sgd {typed}")
@@ -62,7 +98,6 @@ def test_a_full_key_does_not_reach_a_method_whose_paper_lacks_its_letter():
         ("algorithm=diloco T=4", "period"),
         ("algorithm=easgd algorithm.H=4", "tau"),
         ("algorithm=slowmo_sgp algorithm.mu=0.5", "slow_momentum"),
-        ("-m algorithm=local_sgd,streaming_diloco algorithm.tau=4", "period"),
     ],
 )
 def test_an_unclear_letter_is_refused_with_the_key_to_write(typed: str, key: str) -> None:
