@@ -2,6 +2,7 @@
 
 import csv
 import re
+import unicodedata
 from fractions import Fraction
 
 Row = tuple[int, list[str]]
@@ -13,6 +14,10 @@ TUPLE = re.compile(r"\([^()]*\)")  # the name of a node in a grid
 DECIMAL_COMMA = re.compile(r"-?\d+,\d+([eE][-+]?\d+)?")
 ARROW = re.compile(r"\s*(<->|->|--)\s*|^(\w+):(?=\s|$)")
 NODE_AND_OTHERS = re.compile(r"\s*(\w+)(?:: | - )([\w ,]+)")  # its commas are no decimal commas
+UNSAID = re.compile(  # accents, invisible characters, and what may or may not stand between the words of a name
+    r"[\u0300-\u036f\xad\u200b-\u200f\u2060]|['\u2019]"
+    r"|(?<=[^\W\d])[-_.\s\u2010-\u2015]*(0+(?=\d)|(?=\w))|(?<!\d)\s+|\s+(?!\d)"
+)
 TRUTH = {"true": 1.0, "false": 0.0}
 
 
@@ -27,6 +32,15 @@ def number(cell: str) -> float | None:
 def is_missing(cell: str) -> bool:
     """Return whether a cell is NaN or infinite."""
     return cell.lower().lstrip("+-") in ("nan", "inf", "infinity")
+
+
+def folded(name: str) -> str:
+    """Return what the spellings of a name have in common.
+
+    >>> folded("Saint-Étienne 01"), folded("saint etienne_1")
+    ('saintetienne1', 'saintetienne1')
+    """
+    return UNSAID.sub("", unicodedata.normalize("NFKD", name).casefold())
 
 
 def rows_of(text: str) -> list[Row]:

@@ -1,8 +1,8 @@
 """Read a graph from a file. Its content tells its format, so its name may end in anything.
 
 - Edges have two nodes and an optional weight per line. The first line may be a header, or the number of nodes. Under a
-  header, the weights come only from a column called weight, edge_weight, w or value. Each value of a column round, step
-  or time gives one graph, and these take turns.
+  header, the weights are in a column called weight, edge_weight, w or value. Each value of a column round, step or
+  time gives one graph, and these take turns.
 - Matrices are text or CSV, with or without a header and an index. Several stand one below the other.
 - Arrays come from numpy.save and savez, torch.save or JSON, and with scipy from save_npz and Matrix Market. Pickles of
   other objects are refused.
@@ -29,7 +29,7 @@ import numpy as np
 
 from distsgd.algorithms.topology import check_limits
 from distsgd.core.graphs.cells import rows_of
-from distsgd.core.graphs.links import GraphError, Links, of_edges
+from distsgd.core.graphs.links import GraphError, Links, doubtful_attributes, of_edges
 from distsgd.core.graphs.naming import short_name
 from distsgd.core.graphs.objects import links_in
 from distsgd.core.graphs.tables import Form, Reading, of_table
@@ -46,6 +46,7 @@ OF_NETWORKX = {  # a reader, and how its format begins
 }
 PAJEK = re.compile(r"(\s*%.*\n)*\s*\*(network|vertices)", re.IGNORECASE)
 BRACKETS = re.compile(r"\s*(\w+\s*=\s*)?([\w.]+\()?[\[{]")  # JSON, or what Python and MATLAB print
+ATTRIBUTE = re.compile(r"""["'](\w+)["']: *(?:np\.\w+\()?([^,})]+)""")  # in an edge list of NetworkX
 PANDAS_HEADER = re.compile(r"0,1(,2)?\n(?!(?s:.*)^(0,1|1,0)\b)", re.MULTILINE)  # if no other line has that edge
 
 
@@ -96,7 +97,8 @@ def _read(content: bytes, reading: Reading, path: Path) -> list[Links]:
         reading = Reading("neighbours", reading.directed)
     if reading.directed is None and re.search(r"(?m)^[^#<\n]*->", text):
         reading = Reading(reading.form, True)
-    graphs = of_table(rows_of(text), reading)
+    doubtful = doubtful_attributes(dict(ATTRIBUTE.findall(each)) for each in re.findall(r"\{.*\}", bare))
+    graphs = [links.doubting(doubtful) for links in of_table(rows_of(text), reading)]
     if PANDAS_HEADER.match(text) and graphs[0].kind == "an edge list":
         return [graphs[0].remarking("line 1 is taken for an edge; if it is the header that pandas writes, delete it")]
     return graphs
@@ -154,8 +156,9 @@ def _with_networkx(reader: str, text: str, directed: bool | None) -> Links:
         graph = networkx.parse_multiline_adjlist(iter(text.splitlines()), create_using=kind)
     else:
         graph = getattr(networkx, reader)(io.StringIO(text.strip()))
-    edges = [(i, j, float(weight)) for i, j, weight in graph.edges(data="weight", default=1)]
-    return of_edges(edges, graph.is_directed() if directed is None else directed, "a graph", graph.nodes)
+    return of_edges(
+        graph.edges(data=True), graph.is_directed() if directed is None else directed, "a graph", graph.nodes
+    )
 
 
 def _pajek(text: str, directed: bool | None) -> Links:

@@ -6,7 +6,7 @@ to senders. An adjacency matrix follows NetworkX instead: A[i, j] = 1 is an edge
 
 import math
 import re
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any
@@ -14,11 +14,13 @@ from typing import Any
 import numpy as np
 
 from distsgd.algorithms.topology import TOLERANCE, check_limits
-from distsgd.core.graphs.cells import is_missing
+from distsgd.core.graphs.cells import folded, is_missing, number
 
-Edge = tuple[Hashable, Hashable, float]
-"""A sender, a receiver and a weight. The weight of an unweighted edge is 1."""
+Edge = tuple[Hashable, Hashable, Any]
+"""A sender, a receiver, and a weight or a dict of attributes. The weight of an unweighted edge is 1."""
+OF_STRUCTURE = ("source", "target", "id", "key")  # the attributes of an edge whose meaning is known
 WHOLE = re.compile(r"[-+]?\d+(\.0*)?|\d\.\d+[eE]\+?\d+")  # numpy saves the node 12 as 1.200e+01
+PERCENT = re.compile(r"[\d.,]+ ?%")
 FLOAT32 = 2**-23  # its relative precision
 
 
@@ -35,12 +37,14 @@ class Links:
         kind: what they came from, such as "an edge list".
         remarks: the choices that were made in reading them.
         precision: the error that each weight may have, because its array's type has few bits.
+        doubtful: the names of columns or attributes that were not read, but may be the weights.
     """
 
     sent: Sequence[dict[int, float]]
     kind: str
     remarks: Sequence[str] = ()
     precision: float = 0.0
+    doubtful: Sequence[str] = ()
 
     @cached_property
     def rounding(self) -> float:
@@ -66,6 +70,45 @@ class Links:
 
     def remarking(self, *remarks: str) -> "Links":
         return replace(self, remarks=(*remarks, *self.remarks))
+
+    def doubting(self, names: Iterable[str]) -> "Links":
+        return replace(self, doubtful=(*self.doubtful, *names))
+
+
+def may_be_weights(columns: Mapping[str, Iterable[object]]) -> list[str]:
+    """Return the names of the columns that would change the graph if they were its weights. An index is none of them.
+
+    >>> may_be_weights({"share": ["0.5", ""], "percent": ["25 %"], "km": [7, 12], "row": [0, 1], "kind": ["fibre"]})
+    ['share', 'percent']
+    """
+
+    def would_count(column: Iterable[object]) -> bool:
+        cells = [*map(str, column)]
+        values = {
+            value for cell in {*cells} if (value := number("0.5" if PERCENT.fullmatch(cell) else cell)) is not None
+        }
+        is_index = len(values) == len(cells) and all(value.is_integer() for value in values)
+        return not is_index and any(value < 1 for value in values)
+
+    return [name for name, column in columns.items() if would_count(column)]
+
+
+def doubtful_attributes(edges: Iterable[object]) -> list[str]:
+    """Return the attributes that may be the weights of the edges that have none. Each edge is a dict, or is skipped."""
+    columns: dict[str, list[object]] = {}
+    for data in edges:
+        if isinstance(data, Mapping) and "weight" not in data:
+            for name, value in data.items():
+                columns.setdefault(str(name), []).append(value)
+    return [name for name in may_be_weights(columns) if name not in OF_STRUCTURE]
+
+
+def weight_of(data: Any) -> float:
+    weight = data.get("weight", 1) if isinstance(data, Mapping) else data
+    try:
+        return float(weight)
+    except TypeError, ValueError:
+        raise GraphError(f"has the weight {weight!r:.40}, which is no number") from None
 
 
 def of_matrix(W: Any) -> Links:
@@ -111,6 +154,8 @@ def _of_entries(size: int, rows: Any, columns: Any, values: Any) -> Links:
 def of_edges(edges: Iterable[Edge], is_directed: bool, kind: str, nodes: Iterable[Hashable] = ()) -> Links:
     """Return the links of edges between nodes of any names. `nodes` may list some that have no edge."""
     edges = list(edges)
+    doubtful = doubtful_attributes(data for _, _, data in edges)
+    edges = [(source, target, weight_of(data)) for source, target, data in edges]
     ranks, remarks = _ranks([*nodes, *(node for edge in edges for node in edge[:2])])
     check_limits(size := len({*ranks.values()}), len(edges))
     sent: list[dict[int, float]] = [{} for _ in range(size)]
@@ -130,7 +175,7 @@ def of_edges(edges: Iterable[Edge], is_directed: bool, kind: str, nodes: Iterabl
         remarks.append(
             f"edges with the weight 0 are left out: {len(lost)}, the first from {lost[0][0]} to {lost[0][1]}"
         )
-    return Links(sent, kind, remarks)
+    return Links(sent, kind, remarks, doubtful=doubtful)
 
 
 def whole_number(node: object) -> int | None:
@@ -148,6 +193,7 @@ def _ranks(nodes: Iterable[Hashable]) -> tuple[dict[Hashable, int], list[str]]:
         if is_missing(str(node)):
             raise GraphError(f"has the node {node}, which stands for a missing value; give it a number or a name")
     if None in numbers.values():
+        _refuse_two_spellings(numbers)
         remark = f"workers are numbered as the nodes first appear, from {next(iter(numbers))}"
         return {node: rank for rank, node in enumerate(numbers)}, [remark]
     known = {node: whole for node, whole in numbers.items() if whole is not None}
@@ -156,3 +202,13 @@ def _ranks(nodes: Iterable[Hashable]) -> tuple[dict[Hashable, int], list[str]]:
     remark = f"its nodes {ascending[0]} to {ascending[-1]} become the workers 0 to {len(places) - 1}"
     is_renamed = ascending != [*range(len(places))]
     return {node: places[whole] for node, whole in known.items()}, [remark] * is_renamed
+
+
+def _refuse_two_spellings(numbers: Mapping[Hashable, int | None]) -> None:
+    spellings: dict[int | str, Hashable] = {}
+    for node, whole in numbers.items():
+        if (first := spellings.setdefault(folded(str(node)) if whole is None else whole, node)) != node:
+            problem = f"has the nodes {first!r} and {node!r}"
+            if not f"{first}{node}".isascii():  # they may look the same
+                problem += f" ({first!a} and {node!a})"
+            raise GraphError(f"{problem}; spell them alike if they are one node, or else rename one")

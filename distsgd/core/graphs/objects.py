@@ -7,7 +7,18 @@ from typing import Any
 import numpy as np
 
 from distsgd.algorithms.topology import Mixing, Topology, check_limits
-from distsgd.core.graphs.links import Edge, GraphError, Links, of_edges, of_matrix, of_sparse, whole_number
+from distsgd.core.graphs.links import (
+    Edge,
+    GraphError,
+    Links,
+    doubtful_attributes,
+    may_be_weights,
+    of_edges,
+    of_matrix,
+    of_sparse,
+    weight_of,
+    whole_number,
+)
 from distsgd.core.graphs.tables import Reading, of_table
 from distsgd.core.graphs.weights import Tell, weighted
 from distsgd.errors import ConfigError
@@ -38,8 +49,7 @@ def links_in(graph: Any, reading: Reading | None = None) -> list[Links]:
         return [Links([{i: graph.own[i], **sent} for i, sent in enumerate(graph.outgoing)], "a mixing matrix")]
     if hasattr(graph, "is_directed"):
         check_limits(len(graph), graph.number_of_edges() * (1 if graph.is_directed() else 2))
-        edges = [(i, j, _weight(data)) for i, j, data in graph.edges(data=True)]
-        return [of_edges(edges, graph.is_directed(), "a graph", graph.nodes)]
+        return [of_edges(graph.edges(data=True), graph.is_directed(), "a graph", graph.nodes)]
     if isinstance(graph, Mapping):
         return _of_dict(graph, reading)
     if hasattr(graph, "shape"):
@@ -48,7 +58,8 @@ def links_in(graph: Any, reading: Reading | None = None) -> list[Links]:
     if isinstance(graph, str | bytes) or not isinstance(graph, Sequence | Iterator) or not (parts := [*graph]):
         raise GraphError(f"holds {graph!r:.40}, which is no graph; give {FORMS}")
     if all(map(_is_row, parts)):
-        return _of_rows(parts, reading)
+        doubtful = doubtful_attributes(cell for row in parts if isinstance(row, list | tuple) for cell in row[2:])
+        return [links.doubting(doubtful) for links in _of_rows(parts, reading)]
     return [links for part in parts for links in links_in(part, reading)]
 
 
@@ -100,17 +111,9 @@ def _of_rows(rows: list[Any], reading: Reading, is_array: bool = False) -> list[
 
 def _cell(value: Any) -> float | str:
     if isinstance(value, Mapping):
-        return _weight(value)
+        return weight_of(value)
     value = value.item() if hasattr(value, "item") else value
     return value if isinstance(value, int | float) else str(value)
-
-
-def _weight(data: Any) -> float:
-    weight = data.get("weight", 1) if isinstance(data, Mapping) else data
-    try:
-        return float(weight)
-    except TypeError, ValueError:
-        raise GraphError(f"has the weight {weight!r:.40}, which is no number") from None
 
 
 def _of_dict(graph: Mapping[Any, Any], reading: Reading) -> list[Links]:
@@ -120,12 +123,18 @@ def _of_dict(graph: Mapping[Any, Any], reading: Reading) -> list[Links]:
     nodes = [_name(node) for node in listed] if isinstance(listed, list) else []
     if nodes and isinstance(rows := graph.get("adjacency"), list) and all(map(_lists_dicts, rows)):
         pairs = zip(nodes, rows, strict=False)
-        edges: list[Edge] = [(node, _name(each), _weight(each)) for node, row in pairs for each in row]
+        edges: list[Edge] = [(node, _name(each), each) for node, row in pairs for each in row]
         return [_between(nodes, edges, is_directed)]
     if (key := next((key for key in EDGES if key in graph), None)) is not None:
         if _lists_dicts(graph[key]) or (nodes and isinstance(graph[key], list)):
-            return [_between(nodes, [*map(_edge, graph[key])], is_directed)]
-        return links_in(graph[key], Reading("edges", is_directed or reading.directed))
+            graphs = [_between(nodes, [*map(_edge, graph[key])], is_directed)]
+        else:
+            graphs = links_in(graph[key], Reading("edges", is_directed or reading.directed))
+        beside = {
+            str(name): map(_cell, part) for name, part in graph.items() if name not in (key, "nodes") and _is_row(part)
+        }
+        doubtful = may_be_weights(beside)  # such as PyTorch Geometric's edge_weight
+        return [links.doubting(doubtful) for links in graphs]
     if edges := _of_neighbours(graph):
         return [of_edges(edges, is_directed, "a list of neighbours", map(_name, graph))]
     parts = {key: part for key, part in graph.items() if _holds_graph(part)}
@@ -154,7 +163,7 @@ def _of_neighbours(graph: Mapping[Any, Any]) -> list[Edge]:
     rows = {node: _by_neighbour(each) for node, each in graph.items()}
     if {*map(_name, rows)}.isdisjoint(_name(other) for row in rows.values() for other in row):
         return []
-    return [(_name(node), _name(other), _weight(data)) for node, row in rows.items() for other, data in row.items()]
+    return [(_name(node), _name(other), data) for node, row in rows.items() for other, data in row.items()]
 
 
 def _by_neighbour(neighbours: Any) -> Mapping[Any, Any]:
@@ -175,7 +184,7 @@ def _name(node: Any) -> str:
 
 def _edge(edge: Any) -> Edge:
     if isinstance(edge, Mapping) and {"source", "target"} <= edge.keys():
-        return _name(edge["source"]), _name(edge["target"]), _weight(edge)
+        return _name(edge["source"]), _name(edge["target"]), edge
     if isinstance(edge, list | tuple) and len(edge) in (2, 3):
-        return _name(edge[0]), _name(edge[1]), _weight(edge[2]) if edge[2:] else 1.0
+        return _name(edge[0]), _name(edge[1]), edge[2] if edge[2:] else 1.0
     raise GraphError(f"has the edge {edge!r:.60}; write each as [0, 1], or with the keys source and target")

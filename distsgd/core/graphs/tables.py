@@ -7,8 +7,8 @@ from typing import Any, Literal
 
 import numpy as np
 
-from distsgd.core.graphs.cells import Row, is_missing, number
-from distsgd.core.graphs.links import Edge, GraphError, Links, of_edges, of_matrix, whole_number
+from distsgd.core.graphs.cells import Row, folded, is_missing, number
+from distsgd.core.graphs.links import Edge, GraphError, Links, may_be_weights, of_edges, of_matrix, whole_number
 
 Form = Literal["auto", "matrix", "edges", "neighbours"]
 SOURCE = re.compile(r"source|src|from|sender|start|(node|vertex|id)[ _]?[1au]", re.IGNORECASE)
@@ -51,7 +51,8 @@ def _without_titles(rows: list[Row]) -> tuple[list[Row], list[Row]]:
     titles = 0
     for at, (_, cells) in enumerate(rows[:10]):
         words = [cell for cell in cells if cell and number(cell) is None]
-        has_node = not {*words}.isdisjoint(cell for _, other in rows if other is not cells for cell in other[:2])
+        nodes = {cell for _, other in rows if other is not cells for cell in other[:2]} if words else ()
+        has_node = not {*map(folded, words)}.isdisjoint(map(folded, nodes))
         if _names_ends(cells) and (not has_node or any(map(WEIGHT.fullmatch, cells))):
             return rows[: at + 1], rows[at + 1 :]
         has_number = any(number(cell) is not None for cell in (cells[:2] if is_numbered else cells))
@@ -111,8 +112,9 @@ def _square(rows: list[Row]) -> list[Row]:
         index = [cells[0] for _, cells in body] if has_index else []
         if len(corner) > has_index or any(number(cell) is not None for cell in corner):
             continue
-        if header and sorted(header) == sorted({*index}):
-            columns = [header.index(name) + 1 for name in index]
+        across, down = (each if {*header} == {*index} else [*map(folded, each)] for each in (header, index))
+        if header and sorted(across) == sorted({*down}):
+            columns = [across.index(name) + 1 for name in down]
             return [(place, [cells[column] for column in columns]) for place, cells in body]
         if all(_are_labels(each, n) for each in (header, index) if each) and (header or not index or _is_index(index)):
             return [(place, cells[has_index:]) for place, cells in body]
@@ -203,11 +205,11 @@ def _of_neighbours(lists: list[list[str]], reading: Reading) -> Links:
 def _of_edges(header: list[str], rows: list[Row], reading: Reading) -> list[Links]:
     """Read one edge from each row. A column may give each edge its round."""
     if _names_ends(header):
-        turns, remarks = _by_columns(header, rows)
+        turns, remarks, doubtful = _by_columns(header, rows)
     else:
         has_index = header[:1] == [""]
         rows = [(place, [*filter(None, cells[has_index:])]) for place, cells in rows]
-        turns, remarks = [rows], []
+        turns, remarks, doubtful = [rows], [], []
         if reading.form == "auto":
             _refuse_doubtful(header[has_index:], rows)
     graphs = [[_edge(place, [*filter(None, cells)]) for place, cells in turn] for turn in turns]
@@ -219,7 +221,8 @@ def _of_edges(header: list[str], rows: list[Row], reading: Reading) -> list[Link
         remarks.append(f"its blocks of lines are merged into one fixed graph; {FOR_TURNS}")
     remarks += _on_direction(edges, reading)
     nodes = [*dict.fromkeys(node for edge in edges for node in edge[:2])]
-    return [of_edges(graph, bool(reading.directed), "an edge list", nodes).remarking(*remarks) for graph in graphs]
+    found = (of_edges(graph, bool(reading.directed), "an edge list", nodes) for graph in graphs)
+    return [links.remarking(*remarks).doubting(doubtful) for links in found]
 
 
 def _refuse_doubtful(header: list[str], rows: list[Row]) -> None:
@@ -237,14 +240,18 @@ def _refuse_doubtful(header: list[str], rows: list[Row]) -> None:
         raise GraphError(f"has a third column that may or may not hold weights; {remedy}")
 
 
-def _by_columns(header: list[str], rows: list[Row]) -> tuple[list[list[Row]], list[str]]:
-    """Return the source, the target and the weight of each row, by round. Also say what the other columns became."""
+def _by_columns(header: list[str], rows: list[Row]) -> tuple[list[list[Row]], list[str], list[str]]:
+    """Return the source, the target and the weight of each row, by round.
+
+    Also say what the other columns became, and which of them may be the weights.
+    """
     if all(cells[:1] == [str(row)] and len(cells) == len(header) + 1 for row, (_, cells) in enumerate(rows, 1)):
         header = ["", *header]  # R gives its index no name
     for place, cells in rows:
         if any(cells[len(header) :]):
             raise GraphError(f"has more values in line {place} than its header has names; name every column")
-    columns = {name: ["".join(cells[at : at + 1]) for _, cells in rows] for at, name in enumerate(header) if name}
+    names = [name if name and name not in header[:at] else f"column {at + 1}" for at, name in enumerate(header)]
+    columns = {name: ["".join(cells[at : at + 1]) for _, cells in rows] for at, name in enumerate(names)}
     ends = [columns.pop(next(filter(each.fullmatch, columns))) for each in (SOURCE, TARGET)]
     counting = (name for name in filter(TURN.fullmatch, columns) if None not in map(whole_number, columns[name]))
     turn_name = next(counting, "")
@@ -258,7 +265,9 @@ def _by_columns(header: list[str], rows: list[Row]) -> tuple[list[list[Row]], li
         turns.setdefault(whole_number(turn) or 0, []).append((place, [source, target, weight]))
     remarks = [f"each value of its column {turn_name} gives one graph"] if turn_name else []
     remarks += [f"its column {weight_name} is taken for the weights"] if weight_name else []
-    return [turns[turn] for turn in sorted(turns)], remarks + [f"its column {name} is ignored" for name in columns]
+    remarks += [f"its column {name} is ignored" for name in columns if name in header]
+    is_certain = weight_name.lower() == "weight" and any(weights)
+    return [turns[turn] for turn in sorted(turns)], remarks, [] if is_certain else may_be_weights(columns)
 
 
 def _edge(place: int, cells: list[str]) -> Edge:

@@ -55,6 +55,9 @@ def fingerprint(topologies: Iterable[Topology]) -> str:
 
 
 def _rule(links: Links) -> str:
+    if links.doubtful:
+        problem = f"has numbers under `{links.doubtful[0]}`, which may or may not be the weights of its edges"
+        raise GraphError(f"{problem}; give each edge its number under the name weight, or {ONLY_LINKS}")
     if links.has_shares:
         return "given"
     return "uniform" if links.is_directed else "metropolis"
