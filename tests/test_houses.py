@@ -101,6 +101,7 @@ LOAD_TORCH = {
     "problems.problem",
     "problems.quadratics",
     "problems.randomness",
+    "configuration.held_out",
     "configuration.hidden_state",
     "configuration.rehearsal",
     "configuration.repeating",

@@ -50,7 +50,7 @@ def once_for_each[T](function: Callable[..., T]) -> Callable[..., T]:
 
 def record(config: Config, dataset: Dataset) -> None:
     """Write the name, the fingerprints and the corrections of the data into a configuration."""
-    if found := _of_data(config, dataset):
+    if found := of_data(config, dataset):
         config["data"], whole = found
         has_runs = partial(is_stored, sampled(whole))
         config["data_fingerprint"] = in_results(whole, config.results_dir, has_runs, may_write=not config.dry_run)
@@ -95,7 +95,7 @@ def check_data(config: Config, dataset: Dataset) -> None:
 
 
 def _is_unchanged(config: Config, dataset: Dataset) -> bool:
-    _, whole = _of_data(config, dataset) or ("", "")
+    _, whole = of_data(config, dataset) or ("", "")
     if config.data_fingerprint == whole or config.data_fingerprint != sampled(whole):
         return config.data_fingerprint == whole
     return config.data_fingerprint == in_results(whole, config.results_dir, lambda _: True, may_write=True)
@@ -118,7 +118,7 @@ def load_checked(config: Config, rank: int = 0) -> Dataset:
     return dataset.as_tokens() if isinstance(dataset, InMemory) and "token_rows" in config.corrections else dataset
 
 
-def _of_data(config: Config, dataset: Dataset) -> tuple[str, str] | None:
+def of_data(config: Config, dataset: Dataset) -> tuple[str, str] | None:
     """Return the name and fingerprint of the user's data. Files named in their classes' settings count too."""
     from distsgd.runner.data.fingerprint import of_content
 

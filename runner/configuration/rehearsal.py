@@ -7,7 +7,7 @@ from dataclasses import replace
 import torch
 from torch import Tensor
 
-from distsgd.runner.configuration import data_fingerprint, fine_tuning, shared_data, shared_model, speedups
+from distsgd.runner.configuration import data_fingerprint, fine_tuning, held_out, shared_data, shared_model, speedups
 from distsgd.runner.configuration.launcher_rules import Rules, choice_of
 from distsgd.runner.data.arrays import check_range
 from distsgd.runner.data.dataset import Dataset, InMemory, has_targets
@@ -33,6 +33,7 @@ def check(config: Config, dataset: Dataset, launcher: Rules, steps: int) -> None
         if has_own_dataset(config):
             data_fingerprint.of_content_of(dataset, config)  # first, because drawing a batch may change a user's class
         examples = _examples(dataset, setting, has_own_dataset(config))
+        held_out.check(config, dataset)
     if (loss := config.problem.loss) is not None:
         require(isinstance(loss, dict), "problem.loss", loss, "must name a function", "write it like mine:squared")
         smoothing, remedy = config.problem.label_smoothing, "leave it out, and smooth the labels in your loss"
@@ -63,9 +64,6 @@ def check(config: Config, dataset: Dataset, launcher: Rules, steps: int) -> None
 def _examples(dataset: Dataset, setting: tuple[str, str], is_own: bool) -> Examples:
     """Check the data, and draw two training samples and a test sample as a run would."""
     require(dataset.test_size, *setting, "has no test samples", "hold some of the training samples out")
-    if is_own and isinstance(dataset, InMemory) and (count := dataset.leaked()):
-        problem = f"{count:,} of its {dataset.test_size:,} test samples are also training samples"
-        raise ConfigError(*setting, problem, "remove them from the training set, or the score would be too high")
     if is_own and len(dataset.shape) > 1:
         _check_labels(dataset.train_labels, dataset.classes, "training")
     two = torch.tensor([0, _unlike_first(dataset)])

@@ -10,7 +10,6 @@ from distsgd.runner.errors import ConfigError, require
 
 COLOURS = (1, 3, 4)  # the channels of grey, RGB and RGBA images
 PARTS = ("training", "test")
-FINE_COLUMNS, FINE_VALUES = 4, 40  # so many columns with so many values each allow millions of samples
 
 
 class Arrays(NamedTuple):
@@ -189,26 +188,3 @@ def _has_channels_last(images: Tensor) -> bool:
         f"images of the shape {tuple(images.shape)} may have their channels last (N, H, W, C) or first (N, C, H, W)"
     )
     raise _refusal(problem, "pass channels_last=True or channels_last=False to InMemory")
-
-
-def leaked(train: tuple[Tensor, Tensor], test: tuple[Tensor, Tensor]) -> int:
-    """Count the test samples that are training samples too. Return 0 if chance explains that many.
-
-    A table with few distinct rows repeats them by chance, but then it does so within the training set too.
-    Samples with many fine values repeat only if somebody has copied them, as in oversampling.
-    """
-    known, firsts, counts = np.unique(_keys(*train), return_index=True, return_counts=True)
-    size, found = len(test[1]), int(np.isin(_keys(*test), known).sum())
-    columns = train[0][torch.from_numpy(firsts[:1000])].detach().cpu().flatten(1).float().sort(0).values
-    fine_columns = int(((columns.diff(dim=0) != 0).sum(0) >= FINE_VALUES).sum())
-    by_chance = 0 if fine_columns >= FINE_COLUMNS else size * counts[counts > 1].sum() / counts.sum()
-    return found if found > by_chance + 3 * by_chance**0.5 + 0.05 * size + 2 else 0
-
-
-def _keys(samples: Tensor, labels: Tensor) -> np.ndarray:
-    """Hash each sample with its label to 64 bits."""
-    rows = samples.detach().cpu().flatten(1)
-    weights = np.random.default_rng(0).integers(1 << 64, size=rows.shape[1], dtype=np.uint64)
-    blocks = (block.float().numpy().view(np.uint32) for block in rows.split(max(1, (1 << 18) // len(weights))))
-    bits = labels.cpu().numpy().view(np.uint64)
-    return np.concatenate([block @ weights for block in blocks]) + (bits.sum(1) if bits.ndim > 1 else bits)

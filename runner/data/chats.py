@@ -9,7 +9,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from distsgd.runner.data import chat_encoding
+from distsgd.runner.data import chat_encoding, leaks
 from distsgd.runner.data.dataset import Batch, Batches, batch_ranges, check_count
 from distsgd.runner.data.files import note
 from distsgd.runner.data.fingerprint import of_content
@@ -54,6 +54,7 @@ class Chats:
         self.train_size: int = train_samples or len(ends) - available
         self.test_size: int = test_samples or min(available, evaluated_samples or available)
         spread = np.arange(self.test_size) * (test_samples or available) // self.test_size
+        self._held_out = slice(len(ends) - available, len(ends) - available + (test_samples or available))
         self.evaluated = len(ends) - available + spread
         self.shape = (int(self.lengths.max()),)
         self.tokens_per_sample = round(float(self.lengths[: self.train_size].mean()))
@@ -70,6 +71,18 @@ class Chats:
 
     def fingerprint(self) -> str:
         return of_content(self._content, self.train_size, self.evaluated.tolist())
+
+    def leaked(self) -> str:
+        """Say how many held-out chats are trained too. Return "" if they are few."""
+
+        def keys(part: slice) -> leaks.Keys:
+            chats = (
+                self.tokens[at : at + size] for at, size in zip(self.starts[part], self.lengths[part], strict=True)
+            )
+            return np.fromiter((leaks.key_of(chat.tobytes()) for chat in chats), np.uint64)
+
+        data = [self.fingerprint(), self.shape, self._held_out]
+        return leaks.once(data, lambda: leaks.of_keys(keys(slice(self.train_size)), keys(self._held_out)))
 
     def to(self, device: str | torch.device | None = None, dtype: torch.dtype | None = None) -> Self:
         other = copy.copy(self)

@@ -12,7 +12,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from distsgd.runner.data import arrays
+from distsgd.runner.data import arrays, leaks
 from distsgd.runner.data.fingerprint import of_tensors
 from distsgd.runner.data.sampling import Sampler
 from distsgd.runner.data.scaling import check_finite, scale_of
@@ -232,9 +232,9 @@ class InMemory:
         other._normalise = _AsTokens()
         return other
 
-    def leaked(self) -> int:
-        """Count the test samples that are training samples too. Return 0 if chance explains that many."""
-        return arrays.leaked(self._train, self._test) if self._test[0].shape[1:] == self.shape else 0
+    def leaked(self) -> str:
+        """Say how many test samples are training samples too. Return "" if they are few, or chance explains them."""
+        return leaks.of_batches([self._train], [self._test])
 
     def train_batch(self, indices: Tensor, *, seed: int, epoch: int) -> Batch:
         """Return the samples at `indices` (B,). Their augmentation does not depend on the batch or the worker."""

@@ -14,7 +14,7 @@ import torch
 from torch import Tensor
 
 from distsgd.core.resources import cores
-from distsgd.runner.data import LOADERS, packing
+from distsgd.runner.data import LOADERS, leaks, packing
 from distsgd.runner.data.boxes import BoxCutter, Boxes, longest_side
 from distsgd.runner.data.cropping import Crops, Files, Store
 from distsgd.runner.data.dataset import Batch, Batches, Normalisation, batch_ranges
@@ -100,7 +100,8 @@ class ImageFolders:
             require(reader != "pillow", "dataset.reader", reader, "cannot read a packed file", "leave it out")
             if not found_whole.get():
                 packing.check(self._pack, resize)
-            self._listing, stores = _split(self._pack, held_out, class_folders)
+            self._listing, self._parts = _split(self._pack, held_out, class_folders)
+            stores = self._parts
         self.classes, self.shape, self._device = len(self._listing.classes), (3, crop, crop), torch.device("cpu")
         sources: dict[str, Reader]
         if reader == "pillow":
@@ -143,6 +144,22 @@ class ImageFolders:
     def fingerprint(self) -> str:
         """Hash the names, the classes and the content of all images. Refuse damaged images among a sample."""
         return self._examined[0]
+
+    def leaked(self) -> str:
+        """Say how many validation images are copies of training images. Return "" if they are few."""
+        _, train, val = self._listing
+
+        def check() -> str:
+            if self._pack is None:
+                paths = self._listing.paths()
+                return leaks.of_paths(paths[: self.train_size], paths[self.train_size :])
+            return leaks.of_keys(
+                self._parts[0].keys(),
+                self._parts[1].keys(),
+                lambda held, trained: f"{val.path(held)} is the same as {train.path(trained)}",
+            )
+
+        return leaks.once([self.fingerprint(), val.folders[0]], check)
 
     @cached_property
     def corrections(self) -> tuple[str, ...]:
@@ -205,7 +222,7 @@ class ImageFolders:
         return self._normalise(images), on_device(labels, self._device)
 
 
-def _split(pack: Pack, held_out: float | None, class_folders: str | None) -> tuple[Listing, Sequence[Store]]:
+def _split(pack: Pack, held_out: float | None, class_folders: str | None) -> tuple[Listing, list[Part]]:
     """Return the listing and the training and validation images of a packed file. The split is that of its folder."""
     listing, numbers = with_classes(pack.listing, pack.path, class_folders)
     held = held_images(pack.path, listing, held_out)

@@ -221,6 +221,11 @@ class Part:
         self._pack: Pack | None = pack
         self._file, self._numbers = (pack.path, pack.digest), numbers.astype(np.int32)
 
+    def keys(self) -> np.ndarray:
+        """Return a hash of each image, (N,) uint64."""
+        records = map((self._pack or Pack(*self._file)).record, self._numbers.tolist())
+        return np.fromiter((each.checksum << 32 | each.source_checksum for each in records), np.uint64)
+
     def __getstate__(self) -> dict[str, Any]:
         return vars(self) | {"_pack": None}
 

@@ -2,7 +2,7 @@
 
 import copy
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Self
 
@@ -10,6 +10,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from distsgd.runner.data import leaks
 from distsgd.runner.data.dataset import Batch, Batches, Direct, batch_ranges, check_count
 from distsgd.runner.data.fingerprint import completed, of_arrays, of_large_files, of_tensors
 from distsgd.runner.data.sampling import Sampler
@@ -147,6 +148,12 @@ class Tokens:
             return found
         parts = [*self.train.parts, *self.test.parts]
         return completed(found, of_large_files(self._files) if self._files else of_arrays(parts))
+
+    def leaked(self) -> str:
+        """Say how much of the held-out text is in the training text. Return "" if that is little."""
+        sizes, width = (len(self.train), len(self.test)), 32 if self.classes <= 256 else 16  # about a short sentence
+        check = partial(leaks.of_texts, self.train.windows, sizes[0], self.test.windows, sizes[1], width)
+        return leaks.once([self.fingerprint(), sizes], check) if self._identify is None else check()
 
     def to(self, device: str | torch.device | None = None, dtype: torch.dtype | None = None) -> Self:
         """Return the same dataset with its batches on `device`. Tokens are integers, so `dtype` has no effect."""

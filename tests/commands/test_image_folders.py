@@ -22,7 +22,7 @@ def make(root: Path, names: tuple[str, ...] = ("dark", "light"), white: int = 25
             folder = root / part / name / inside
             folder.mkdir(parents=True)
             for number in range(count):
-                pixels = np.random.default_rng(number).integers(60, 90, (24, 24)) + 80 * label
+                pixels = np.random.default_rng([count, number]).integers(60, 90, (24, 24)) + 80 * label
                 wide = white > 255
                 Image.fromarray((pixels * (white // 255)).astype(np.uint16 if wide else np.uint8)).save(
                     folder / f"{number}.png"

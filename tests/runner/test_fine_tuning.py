@@ -152,6 +152,9 @@ def test_a_model_that_its_function_has_changed_has_the_score(change, name, tmp_p
 def test_the_saved_processor_prepares_images_as_the_run_did(name, tmp_path, made):
     for part in ("train", "val"):
         shutil.copytree(made / "images", tmp_path / "images" / part)
+    for path in tmp_path.glob("images/train/*/*"):  # copies would be refused
+        with Image.open(path) as image:
+            image.rotate(90).save(path)
     line = f"{SHORT} {IMAGES} dataset.root={tmp_path}/images model.name={name} dataset.crop=24 dataset.resize=32"
     config, folder = finished(tmp_path, line)
     dataset = data.load(config.dataset)

@@ -181,7 +181,7 @@ def test_a_text_has_the_ids_of_the_tokenizer_and_ends_where_the_model_stops(mark
     texts = ["plain", "<|im_start|>a<|im_end|>\nb", "one<|endoftext|>two", "<bos>whole<|im_end|>\n"]
     Path("texts").mkdir()
     for name in ("train", "val"):
-        write_lines(f"texts/{name}.jsonl", [{"text": text} for text in texts])
+        write_lines(f"texts/{name}.jsonl", [{"text": text.upper() if name == "train" else text} for text in texts])
     config = configure(*f"{OWN} dataset=text dataset.root=texts dataset.length=4 dataset.marks={marks}".split())
     tokenizer = hf.AutoTokenizer.from_pretrained("base", split_special_tokens=marks == "text")
     wanted = [[*tokenizer.encode(text), END] for text in texts]

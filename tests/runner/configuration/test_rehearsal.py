@@ -155,7 +155,7 @@ def test_an_embedding_that_cannot_train_is_refused(more, fact):
 
 
 def test_test_samples_that_are_trained_on_are_refused():
-    with refused("dataset._target_", mentions="15 of its 20 test samples"):
+    with refused("dataset._target_", mentions="15 of 20 test samples"):
         configure(*WORDS, "dataset.leak=15")
 
 

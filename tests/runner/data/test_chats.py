@@ -223,3 +223,12 @@ def test_chats_under_an_unknown_ending_are_refused_with_the_known_ones():
     Path("a.txt").write_text(f"{GOOD}\n" * 4)
     with refused("dataset.root", mentions=["a.txt", ".jsonl", ".parquet"]):
         config_of("a.txt", "dataset.format=chat")
+
+
+def test_held_out_chats_that_are_trained_too_are_refused():
+    records = [{"messages": chat(f"Say {n}", f"It is {n}")} for n in range(60)]
+    Path("chats").mkdir()
+    for name, part in (("train", records[:50]), ("val", records[45:])):
+        Path(f"chats/{name}.jsonl").write_text("".join(f"{json.dumps(each)}\n" for each in part))
+    with refused("dataset.root", mentions="5 of 15"):
+        config_of("chats")

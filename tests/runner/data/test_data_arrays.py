@@ -109,11 +109,12 @@ def test_rows_that_repeat_by_chance_are_no_leak(seed, columns):
 
 def test_test_samples_among_the_training_samples_are_counted():
     rows, labels = RANDOM.normal(size=(500, 3)), np.arange(500) % 2
-    assert InMemory((rows[70:], labels[70:]), (rows[:100], labels[:100]), classes=2).leaked() == 30
+    assert InMemory((rows[70:], labels[70:]), (rows[:100], labels[:100]), classes=2).leaked()[:9] == "30 of 100"
 
 
 def test_samples_that_were_copied_before_the_split_have_leaked():
     source = np.random.default_rng(0)
     drawn = source.integers(0, 100, 600)
     rows, labels = source.normal(size=(100, 30))[drawn], source.integers(0, 2, 100)[drawn]
-    assert InMemory((rows[100:], labels[100:]), (rows[:100], labels[:100]), classes=2).leaked() > 90
+    leak = InMemory((rows[100:], labels[100:]), (rows[:100], labels[:100]), classes=2).leaked()
+    assert int(leak.split()[0]) > 90

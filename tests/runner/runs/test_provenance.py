@@ -119,12 +119,12 @@ def test_training_images_count_too():
     config = naming(dataset={"_target_": "mine.Wrapped"}, choices={"dataset": "mine"}, problem={"kind": "supervised"})
     first, other = Wrapped(1), Wrapped(1)
     other.batches = Wrapped(2).batches
-    assert data_fingerprint._of_data(config, first) != data_fingerprint._of_data(config, other)
+    assert data_fingerprint.of_data(config, first) != data_fingerprint.of_data(config, other)
 
 
 def test_data_that_do_not_say_what_they_are_are_looked_at():
     config = naming(dataset={"_target_": "mine.Wrapped"}, choices={"dataset": "mine"}, problem={"kind": "supervised"})
-    first, again, other = (data_fingerprint._of_data(config, Wrapped(seed)) for seed in (1, 1, 2))
+    first, again, other = (data_fingerprint.of_data(config, Wrapped(seed)) for seed in (1, 1, 2))
     assert first == again != other
     assert first[0] == "mine"
 

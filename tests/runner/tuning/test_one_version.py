@@ -80,7 +80,7 @@ from distsgd.runner.data.dataset import InMemory
 class Data:
     def __init__(self, path):
         pair = torch.arange(128.0).view(64, 2) ** float(Path(path).read_text()), torch.arange(64) % 2
-        self.inner = InMemory(pair, pair, classes=2)
+        self.inner = InMemory(pair, (-pair[0], pair[1]), classes=2)
 
     def __getattr__(self, name):
         if name in ("fingerprint", "inner"):
