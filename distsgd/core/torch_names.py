@@ -19,6 +19,7 @@ NEEDED = {  # by feature and by owner. An owner is a path, a class to call, or a
     },
     "run-experiment": {
         "torch.ops.aten": "_to_copy _foreach_copy_ _foreach_add_",
+        "torch.cuda": "_is_in_bad_fork",
         "torch.Tensor": "_base _backward_hooks _post_accumulate_grad_hooks",
         "torch.nn.Module": "_apply",
         "torch.nn.modules.batchnorm": "_BatchNorm",

@@ -1,7 +1,6 @@
 """All ranks are forked from one server process, so torch is imported once for a whole sweep."""
 
 import contextlib
-import importlib
 import multiprocessing
 import os
 import signal
@@ -9,39 +8,44 @@ import sys
 import threading
 import traceback
 from collections.abc import Mapping, Sequence
-from functools import partial
 from multiprocessing import forkserver, resource_tracker, util
 from pathlib import Path
 from typing import Any
 
 import distsgd
 from distsgd.runner.emulation.switch import Hosts
+from distsgd.runner.machine.forking import has_called_cuda
 from distsgd.runner.machine.memory import kept_until_exit
 from distsgd.runner.runs.folder import RunFolder
 
 HOME = Path(distsgd.__file__).parents[1]
-PRELOADED = ("distsgd.runner.launchers.quiet_start", "distsgd.runner.launchers.preload")
+IN_SERVER = ("distsgd.runner.launchers.quiet_start", "distsgd.runner.launchers.unspoiled")
+PRELOAD = "distsgd.runner.launchers.preload"
+LIBRARIES = "DISTSGD_LIBRARIES"  # the variable that tells a new server what else to import
 SPAWN = util.spawnv_passfds  # how multiprocessing starts a new interpreter
 
 
 def start(libraries: Sequence[str]) -> None:
-    """Start the server, unless it is running. It imports `libraries` in the background.
+    """Start the server, unless it is running. It imports `libraries` in the background, unless they call CUDA.
 
     If this process can be forked safely, it imports torch and forks the server. Otherwise the server is a new
     interpreter. It starts in HOME so that it imports this code, even if the user works in another checkout.
     """
-    multiprocessing.set_forkserver_preload([*PRELOADED, *libraries])
+    multiprocessing.set_forkserver_preload([*IN_SERVER])
     if can_fork():
         with kept_until_exit():
             import distsgd.runner.launchers.preload  # noqa: F401
 
-        util.spawnv_passfds = partial(_fork_server, libraries)
+        if not has_called_cuda():
+            util.spawnv_passfds = _fork_server  # type: ignore[assignment]
     with contextlib.chdir(HOME), contextlib.ExitStack() as undo:
         undo.callback(setattr, util, "spawnv_passfds", SPAWN)
         resource_tracker.ensure_running()  # first, because it unblocks SIGINT
         # The server and its children inherit the mask. A blocked Ctrl-C arrives later; an ignored one would be lost.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
         undo.callback(signal.pthread_sigmask, signal.SIG_SETMASK, mask)
+        os.environ[LIBRARIES] = " ".join(libraries)
+        undo.callback(os.environ.pop, LIBRARIES)
         forkserver.ensure_running()
 
 
@@ -74,7 +78,7 @@ def can_fork() -> bool:
     return "torch" not in sys.modules and threading.active_count() == 1
 
 
-def _fork_server(libraries: Sequence[str], _: object, arguments: Sequence[str], kept: Sequence[int]) -> int:
+def _fork_server(_: object, arguments: Sequence[str], kept: Sequence[int]) -> int:
     """Replace SPAWN: run the code of `python -c` in a fork that has only the `kept` files open. Return its pid."""
     for stream in filter(None, (sys.stdout, sys.stderr)):
         stream.flush()  # otherwise each rank would print the buffered text again
@@ -89,10 +93,6 @@ def _fork_server(libraries: Sequence[str], _: object, arguments: Sequence[str], 
             if number > 2 and number not in kept:
                 with contextlib.suppress(OSError):  # the descriptor that listed /dev/fd is already closed
                     os.close(number)
-        with kept_until_exit():  # the ranks' garbage collectors skip the objects that they share
-            for library in libraries:
-                with contextlib.suppress(ImportError):  # a rank that needs it reports the error
-                    importlib.import_module(library)
         code, *sys.argv[1:] = arguments[arguments.index("-c") + 1 :]
         exec(code, {})
     except EOFError:  # the launcher was stopped in the middle of a request

@@ -78,8 +78,6 @@ def main_rank(*folders: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> Halted
             run_variables.apply(config)
             for each in runs:
                 job_variables.check_job(each)
-            for library in slow_imports(config):  # a SLURM task has no fork server that has done this
-                importlib.import_module(library)
             if config.launcher.simulated and config.device == "cuda":  # a stream for each worker; the default is 8
                 os.environ.setdefault("CUDA_DEVICE_MAX_CONNECTIONS", "32")
             if config.launcher.simulated and code_fingerprint.runs_other_code(config):
@@ -124,7 +122,9 @@ def _reporting(runs: Sequence[RunFolder], rank: int) -> Iterator[None]:
 
 
 def _begin(configs: Sequence[Config], rank: int) -> torch.device:
-    """Check the user's code, seed the generators, and return the device."""
+    """Check the user's code, seed the generators, and return the device. No fork that needs a GPU may follow."""
+    for library in slow_imports(configs[0]):  # unless a fork server has done this
+        importlib.import_module(library)
     for config in configs:
         provenance.check(config)
     seed_generators(configs[0].seed, "global generators", rank)  # each rank gets different random numbers

@@ -1,6 +1,8 @@
 """Calls a function in a copy of this process, so that nothing which it changes remains."""
 
 import multiprocessing
+import os
+import sys
 import warnings
 from collections.abc import Callable
 
@@ -12,6 +14,16 @@ class NoResultError(Exception):
 
     def __init__(self, status: int) -> None:
         self.status = status
+
+
+def has_called_cuda() -> bool:
+    """Return whether the forks of this process could not use a GPU. Torch tells that only to a fork."""
+    if (torch := sys.modules.get("torch")) is None:
+        return False
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        if not (copy := os.fork()):
+            os._exit(int(torch.cuda._is_in_bad_fork()))
+    return os.waitpid(copy, 0)[1] != 0
 
 
 def in_fork[T](function: Callable[[], T], timeout_s: float | None = None) -> T:

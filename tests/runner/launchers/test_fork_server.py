@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -65,3 +66,32 @@ def test_a_rank_has_torch_and_nothing_else_of_its_launcher(done: subprocess.Comp
 @pytest.mark.multiproc
 def test_ctrl_c_while_a_rank_starts_is_silent_and_not_lost(done: subprocess.CompletedProcess[str]) -> None:
     assert (done.stdout.splitlines()[1:], done.stderr) == (["1", "-2"], "")
+
+
+ASKING = """
+import multiprocessing, sys
+from distsgd.runner.launchers import fork_server
+
+def rank():
+    has = [name in sys.modules for name in ("torch", "library")]
+    print(*has, sys.modules["torch"].cuda._is_in_bad_fork())
+
+if __name__ == "__main__":
+    if sys.argv[1] == "new":
+        fork_server.can_fork = lambda: False
+    fork_server.start(["library"])
+    process = multiprocessing.get_context("forkserver").Process(target=rank)
+    process.start()
+    process.join()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.multiproc
+@pytest.mark.parametrize("server", ["fork", "new"])
+@pytest.mark.parametrize("call", ["", "torch.cuda.is_available()"])
+def test_the_server_has_a_library_unless_that_calls_cuda(call: str, server: str, tmp_path: Path) -> None:
+    (tmp_path / "library.py").write_text(f"import torch\n{call}\n")
+    (tmp_path / "asking.py").write_text(ASKING)
+    done = subprocess.run([sys.executable, tmp_path / "asking.py", server], capture_output=True, text=True)
+    assert done.stdout == f"True {not call} False\n", done.stderr
