@@ -39,7 +39,10 @@ NEEDED = {  # by feature and by owner. An owner is a path, a class to call, or a
         "optimizer": """_optimizer_state_dict_pre_hooks _optimizer_state_dict_post_hooks
             _optimizer_load_state_dict_pre_hooks _optimizer_load_state_dict_post_hooks""",
     },
-    "a process group": {"torch.distributed.distributed_c10d": "_get_default_store"},
+    "a process group": {
+        "torch.distributed.distributed_c10d": "_get_default_store _process_group_name",
+        "torch.distributed.distributed_c10d._world": "pg_names",
+    },
     "DistributedOptimizer in a process group": {
         "torch.distributed.ProcessGroup": "_get_sequence_number_for_group",
         "torch.distributed.Reducer": "_autograd_hook",

@@ -10,6 +10,9 @@ from harness import collect
 from runs import BACKENDS, COMPRESSIONS, CPU, GPU, METHODS, short
 from test_own_loop_on_devices import train
 
+from distsgd.algorithms.worker import Group
+from distsgd.core.real.direct_sum import DirectSum
+from distsgd.core.real.mesh import Mesh
 from distsgd.runner.settings.config import conf_dir
 from distsgd.runner.simulator.events.simulation import Simulation
 from distsgd.runner.simulator.run import simulate
@@ -119,3 +122,14 @@ def test_the_default_engine(machines, typed, tmp_path):
 def test_auto_ends_with_one_model(machines, other, backend):
     first, second = machines.run(train, ["cuda", other], "auto", backend=backend)
     assert first == second
+
+
+def add_directly(machine):
+    mesh = Mesh(1, "nccl")
+    if mesh.rank != 1:
+        DirectSum(x := torch.arange(11.0, device=GPU) * (1 + mesh.rank), Group((0, 2)), mesh).wait()
+        assert torch.equal(x.cpu(), 4 * torch.arange(11.0))
+
+
+def test_a_sum_without_a_process_group(machines):
+    machines.run(add_directly, ["cuda"] * 3, backend=BACKENDS["nccl"])

@@ -2,6 +2,7 @@
 
 - A piece of a mean takes values from every chunk of gloo's ring, which keeps the order of adding (`means.py`). NCCL's
   order is not known, so it gets the whole vector.
+- Only regular groups of workers get a process group (`Mesh.keeps`). The others add up directly (`direct_sum.py`).
 - A mean over gloo that fails leaves valid weights, which a script can still save.
 - Exchanges over gloo run concurrently. Taking turns would be 20 % faster on one shared link, but 60 % slower where each
   connection is the limit.

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
+from typing import Protocol
 
 import torch
 import torch.distributed as dist
@@ -29,12 +30,19 @@ class Unsent:
     is_over: bool  # the exchange has been awaited, or has nothing to receive
 
 
-def wait_for(works: Works) -> None:
+class Work(Protocol):
+    """An operation that is under way."""
+
+    def wait(self) -> object: ...
+    def is_completed(self) -> bool: ...
+
+
+def wait_for(works: Sequence[Work]) -> None:
     for work in works:
         work.wait()
 
 
-def _post(operations: list[tuple[bool, Tensor, int, int]], mesh: Mesh) -> tuple[Works, Works, Works]:
+def post(operations: list[tuple[bool, Tensor, int, int]], mesh: Mesh) -> tuple[Works, Works, Works]:
     """Start each (is_send, tensor, peer, tag). Return gloo's receives, gloo's sends and NCCL's batch."""
     group = mesh.neighbours or dist.group.WORLD
     receives: Works = []
@@ -81,7 +89,7 @@ class Exchange(Request[dict[int, Payload]]):
             for place, part in enumerate([*parts, *padding])
         ]
         assert all(len(parts) < MOST_PARTS for parts in self.received.values()), "tags of two exchanges would collide"
-        self.receives, self.sends, self.batch = _post(operations, wire.mesh)
+        self.receives, self.sends, self.batch = post(operations, wire.mesh)
         held = sum(part.nbytes for parts in packed.values() for part in parts)
         self.unsent = Unsent(self.sends, held, is_over=not incoming)
         wire.breakdown.bytes_sent += sum(part.nbytes for parts in self.sent.values() for part in [*parts, *padding])

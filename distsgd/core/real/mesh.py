@@ -1,7 +1,10 @@
 """Maps processes to workers, and creates their process groups and their shared batch queue."""
 
+import hashlib
 import itertools
+from collections.abc import Sequence
 from datetime import timedelta
+from typing import Any
 
 import torch
 import torch.distributed as dist
@@ -11,6 +14,7 @@ from distsgd.algorithms.worker import Group
 from distsgd.core.real.store import default_store
 
 NO_TIMEOUT = timedelta(days=365)
+MOST_PARTS = 16
 
 
 class Mesh:
@@ -20,6 +24,7 @@ class Mesh:
     """
 
     neighbours: dist.ProcessGroup | None = None  # carries the exchanges; None is the default group
+    parts: frozenset[Group] = frozenset()
 
     def __init__(
         self,
@@ -41,8 +46,6 @@ class Mesh:
         everybody = list(range(processes))
         # Asynchronous messages have no timeout, because a long silence is normal.
         self.quiet = new_group(everybody, NO_TIMEOUT) if asynchronous else None
-        # Torch names a group by its members and by how many groups a process has made. To keep the counts equal, a
-        # process that is not a member makes a group that holds only itself.
         row = everybody[self.rank - self.local_rank :][:per_worker] if not self.is_server else [self.rank]
         self.inside = None if per_worker == 1 else dist.group.WORLD if place else new_group(row)
         # The first process of an asynchronous worker sends the others their orders. The last order comes only when
@@ -52,7 +55,6 @@ class Mesh:
         if servers:
             self.training = new_group([self.rank] if self.is_server else everybody[: self.ranks])
         self.groups: dict[tuple[int, ...], dist.ProcessGroup] = {}
-        self.parts: set[Group] = set()  # the subsets that `part` has seen
 
     def process_of(self, member: int) -> int:
         """Return the first process of a worker or server."""
@@ -76,28 +78,49 @@ class Mesh:
         """Return the process of another worker that has the same local rank as this one."""
         return worker * self.per_worker + self.local_rank
 
-    def across(self, group: Group) -> dist.ProcessGroup:
-        """Return the process group that joins this process with its counterparts in other workers."""
-        ranks = tuple(self.peer(worker) for worker in group.ranks)
-        if ranks not in self.groups:
-            self.groups[ranks] = new_group(list(ranks))
-        return self.groups[ranks]
+    def keeps(self, group: Group) -> bool:
+        """Return whether a group gets a process group, which holds threads and sockets until the run ends.
+
+        All members must answer alike, and a method may draw new groups for ever. So these are only the rows and the
+        columns of the grids that the workers fill, and the declared `parts`.
+        """
+        first, count = group.ranks[0], self.workers // group.size
+        is_row = first % group.size == 0 and group.ranks[-1] - first == group.size - 1
+        is_in_grid = self.workers % group.size == 0 and (is_row or group.ranks == (*range(first, self.workers, count),))
+        return is_in_grid or group in self.parts
 
     def part(self, group: Group) -> None:
-        """Create the group of a subset of the workers, unless it exists. All workers must call this."""
-        if len(group.ranks) < self.workers and group not in self.parts:
-            self.parts.add(group)
-            ranks = tuple(self.peer(worker) for worker in group.ranks)
-            if self.worker in group.ranks:
-                self.groups[ranks] = new_group(list(ranks))  # even if it exists, to keep the counts equal
-            else:
-                new_group([self.rank])
+        """Declare a group that will last a while. All workers must call this, also those that are not in it."""
+        if len(self.parts) < MOST_PARTS and not self.keeps(group):
+            self.parts |= {group}
+
+    def across(self, group: Group) -> dist.ProcessGroup:
+        """Return the process group that joins this process with its counterparts in other workers."""
+        return self.group_of([self.peer(worker) for worker in group.ranks])
+
+    def group_of(self, ranks: Sequence[int]) -> dist.ProcessGroup:
+        """Return the group of these processes. They must ask for it together the first time."""
+        if (key := tuple(ranks)) not in self.groups:
+            self.groups[key] = new_group(list(ranks))
+        return self.groups[key]
 
 
-def new_group(ranks: list[int], timeout: timedelta | None = None) -> dist.ProcessGroup:
-    """Create a process group. Only its members call this. The default timeout is `launcher.timeout_s`."""
-    timeout = timeout or default_store().timeout
-    made = dist.new_group(ranks, timeout, use_local_synchronization=True)
+def new_group(ranks: list[int], timeout: timedelta | None = None, **options: Any) -> dist.ProcessGroup:
+    """Create a process group. Only its members call this. The default timeout is `launcher.timeout_s`.
+
+    They meet under the group's name. Torch's own name counts all groups that a process has made, and so differs among
+    the members once some of them have been in a group without the others. Ours counts only groups of these members.
+    """
+    c10d: Any = dist.distributed_c10d
+    members = hashlib.sha256(repr(sorted(map(int, ranks))).encode()).hexdigest()[:32]
+    number = sum(name.startswith(members) for name in c10d._world.pg_names.values())
+    usual, c10d._process_group_name = c10d._process_group_name, lambda *_, **__: f"{members}{number}"
+    try:
+        made = dist.new_group(
+            ranks, timeout=timeout or default_store().timeout, use_local_synchronization=True, **options
+        )
+    finally:
+        c10d._process_group_name = usual
     assert isinstance(made, dist.ProcessGroup)
     return made
 

@@ -12,8 +12,10 @@ from distsgd.algorithms.worker import Group, Handle, Payload, Vector
 from distsgd.core.accounting import all_reduce_bytes
 from distsgd.core.compressing import Since
 from distsgd.core.member import Attempt, Member
+from distsgd.core.real.direct_sum import DirectSum
 from distsgd.core.real.driver import Request
-from distsgd.core.real.exchange import Exchange, Unsent, wait_for
+from distsgd.core.real.exchange import Exchange, Unsent, Work, wait_for
+from distsgd.core.real.mesh import Mesh
 from distsgd.core.real.wire import Wire
 from distsgd.core.suspension import SUSPENSIONS
 
@@ -74,8 +76,7 @@ class MeanRequest(Request[Vector]):
         share = wire.copied_share(x) if into is None else wire.share(x).to(wire.mesh.home(device))
         wire.sit_out_pause()
         parts = [share, *wire.padding([share])]
-        under_way = [dist.all_reduce(part, group=worker.mesh.across(group), async_op=True) for part in parts]
-        works = [work for work in under_way if work is not None]
+        works = [work for part in parts if (work := _start_sum(part, group, worker.mesh)) is not None]
         worker.breakdown.bytes_sent += sum(all_reduce_bytes(part.nbytes, workers) for part in parts)
 
         def mean() -> Vector:  # must not refer to `self`, so that __del__ runs as soon as the handle is dropped
@@ -96,6 +97,13 @@ class MeanRequest(Request[Vector]):
 
     def __del__(self) -> None:
         self.worker.dropped_a_mean |= not self.is_awaited
+
+
+def _start_sum(x: Vector, group: Group, mesh: Mesh) -> Work | None:
+    if not mesh.keeps(group):
+        return DirectSum(x, group, mesh)
+    work: Work | None = dist.all_reduce(x, group=mesh.across(group), async_op=True)
+    return work
 
 
 class GroupTransport:

@@ -155,7 +155,7 @@ class RealWorker(Member):
             if isinstance(since, torch.Tensor):
                 return Request(partial(self._mean_or_start, x, group, since))
             is_pair = len(group.ranks) == 2 and self.mesh.per_worker == 1 and self.wire.modelled is None
-            if is_pair and x.is_floating_point() and len(x) > piece_of(len(x)):
+            if is_pair and self.mesh.keeps(group) and x.is_floating_point() and len(x) > piece_of(len(x)):
                 self.breakdown.bytes_sent += x.nbytes
                 return Request(partial(self.wire.timed, partial(average_pair, x, self.mesh.across(group))))
         start = partial(self.transport.mean, group=group, reuse=Reuse.SCRATCH)

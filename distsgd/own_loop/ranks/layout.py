@@ -17,7 +17,7 @@ from torch.distributed.device_mesh import DeviceMesh
 
 from distsgd.algorithms.devices import is_accelerator
 from distsgd.algorithms.worker import Group
-from distsgd.core.real.mesh import NO_TIMEOUT, Mesh
+from distsgd.core.real.mesh import NO_TIMEOUT, Mesh, new_group
 from distsgd.errors import ConfigError, LoopError, require
 from distsgd.own_loop.ranks.gloo_interface import reachable_interface, using_interface
 
@@ -113,16 +113,12 @@ class Layout(Mesh):
     def peer(self, worker: int) -> int:
         return self.rows[worker][self.local_rank]
 
-    def across(self, group: Group) -> dist.ProcessGroup:
-        return self.group_of([self.peer(worker) for worker in group.ranks])
-
     def group_of(self, ranks: Sequence[int]) -> dist.ProcessGroup:
-        """Return the group of these processes. They must ask for it together the first time."""
         ranks = tuple(ranks)
         if ranks == self.row and self.inside is not None:
             return self.inside
         if ranks not in self.groups:
-            self.groups[ranks] = self._take_group(ranks, use_local_synchronization=len(ranks) < self.ranks)
+            self.groups[ranks] = self._take_group(ranks, only_members=len(ranks) < self.ranks)
         return self.groups[ranks]
 
     def release(self) -> None:
@@ -134,17 +130,21 @@ class Layout(Mesh):
             idle, group = self._taken.pop()
             idle.append(group)
 
-    def _take_group(self, ranks: Sequence[int], gloo: bool = False, **options: Any) -> dist.ProcessGroup:
+    def _take_group(
+        self, ranks: Sequence[int], gloo: bool = False, only_members: bool = False, **options: Any
+    ) -> dist.ProcessGroup:
+        """All processes must call this, or `only_members`."""
+        make = new_group if only_members else dist.new_group
         backend = "gloo" if gloo or self.host_staged else "cpu:gloo,cuda:nccl"
         world, options = dist.group.WORLD, {"backend": backend, "timeout": self.timeout, **options}
         assert world is not None
         if backend != "gloo":
             options["device_id"] = self.device  # otherwise torch guesses the GPU from the rank
-        idle = IDLE.setdefault(world, {}).setdefault((*ranks, gloo, *options.items()), [])
+        idle = IDLE.setdefault(world, {}).setdefault((*ranks, gloo, only_members, *options.items()), [])
         bound, world.bound_device_id = world.bound_device_id, None  # see the runner's `prepare_nccl`
         try:
             with using_interface(self._interface):
-                group = idle.pop() if idle else cast("dist.ProcessGroup", dist.new_group([*ranks], **options))
+                group = idle.pop() if idle else cast("dist.ProcessGroup", make([*ranks], **options))
         finally:
             world.bound_device_id = bound
         self._taken.append((idle, group))

@@ -17,7 +17,7 @@ from distsgd.core.accounting import all_reduce_bytes
 from distsgd.core.elastic.buckets import SurvivingBuckets
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.member import Saved
-from distsgd.core.real.mesh import new_group
+from distsgd.core.real.driver import drive
 from distsgd.core.real.worker import OWN_BUFFERS, GradientRequest, RealWorker
 from distsgd.runner.data.dataset import Batches
 from distsgd.runner.problems.optimizer import LocalOptimizer
@@ -107,6 +107,10 @@ class ProcessWorker(WithMetrics, RealWorker):
         started_s, start = 0.0 if self.modelled is None else self.clock.now(), self.clock.mark()
         batch = self.batches(number)
         self.clock.count_data(self.breakdown, start)
+        is_flat = self.in_place is None and not self.steps_in_pieces
+        afterwards = None  # DDP needs a process group
+        if mean_over and is_flat and not (isinstance(self.transport, ElasticTransport) or self.mesh.keeps(mean_over)):
+            afterwards, mean_over = mean_over, None
         reducer = self._reducer_for(mean_over)
         if self._saved_reducer is not None:
             if self._saved_reducer == _ranks_of(mean_over):
@@ -118,14 +122,16 @@ class ProcessWorker(WithMetrics, RealWorker):
             beside = None if over is None else self.mesh.across(over)
             self.modelled.begin(self.gradients if self.batch_queue is not None else draw, started_s, reducer, beside)
         key = slot, self.mesh.local_rank, draw
-        if self.in_place is None and not self.steps_in_pieces:
+        if is_flat:
             self.loss, g = self.problem.gradient(x, batch, key, reducer, self._note_reduced)
         else:
             self.loss = self.problem.backward(x, batch, key, reducer, self._note_reduced)
             g = cast("Vector", self.problem.take_gradient()) if self.in_place is None else IN_THE_MODEL
-        self.measure((p.grad for p in self.problem.parameters if p.grad is not None) if g is IN_THE_MODEL else g)
         if self.modelled is not None:
             self.breakdown.wait_s += self.modelled.end()
+        if afterwards is not None:
+            g = drive(self.transport.mean(g, afterwards))
+        self.measure((p.grad for p in self.problem.parameters if p.grad is not None) if g is IN_THE_MODEL else g)
         if reducer is not None:
             ranks = self.mesh.per_worker * (1 if over is None else len(over.ranks))
             sent = [x, *(self.wire.padding([x]) if over is not None else ())]
@@ -194,7 +200,7 @@ class ProcessWorker(WithMetrics, RealWorker):
             processes = self.mesh.training
         else:
             members = [w * self.mesh.per_worker + i for w in group.ranks for i in range(self.mesh.per_worker)]
-            processes = self.mesh.groups.get(tuple(members)) or new_group(members)
+            processes = self.mesh.group_of(members)
         return DistributedDataParallel(
             self.problem.forward, process_group=processes, gradient_as_bucket_view=True, init_sync=False, **OWN_BUFFERS
         )
