@@ -3,7 +3,7 @@ defaults:
   - override /cluster@_global_.cluster: 10gbe
 
 kind: simulated
-at_once: null              # how many stacks of runs train in parallel; null: one per core, or one on a GPU
+at_once: null              # how many stacks of runs train in parallel; null: one per core or GPU, as memory allows
 threads: null              # how many threads compute a stack's gradients; null: the stacks divide the cores
 variables: {}              # environment variables of the workers: {NCCL_IB_DISABLE: 1}; the same as hydra.job.env_set
 

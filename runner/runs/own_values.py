@@ -16,7 +16,7 @@ TAKEN = frozenset(
     engine epoch epoch_time epochs error evaluated_model evaluation_count experiment failures global_batch_size gpu
     gpus_per_node gradient_backend group identity inapplicable judged_by late_s launcher lr method model nodes
     optimizer own_loss precision problem provenance recorded run runs samples sampling scale schedule seed
-    settings shards shared_settings staleness status step time time_as_for time_per_iteration time_s
+    seeds settings shards shared_settings staleness status step time time_as_for time_per_iteration time_s
     time_split topology trial tuned tuned_lr variant workers
     """.split()  # noqa: SIM905  a list would take a line for each name
 ).union(METRICS, PROVENANCE)

@@ -114,6 +114,8 @@ def compare_stacks(machine, config, folder):
 
 @pytest.mark.parametrize("typed", [*METHODS, *COMPRESSED])
 def test_the_default_engine(machines, typed, tmp_path):
+    if typed == "algorithm=decoupled_momentum":  # of a whole bias, a dead unit would get the sign of a rounding error
+        typed += " algorithm.kept=4"
     config = short(f"{typed} launcher=simulated cluster=laptop problem.dtype=float64")
     machines.run(compare_stacks, ["cuda"], config, tmp_path)
 

@@ -4,6 +4,7 @@ An `Audit` sits between a method and its worker. It adds up the optimizer's upda
 and applied, and the messages that were sent and merged.
 """
 
+import copy
 from collections.abc import Callable, Generator
 from functools import cache
 from typing import Any
@@ -273,6 +274,7 @@ def virtual(method: str, config: Config, cluster: dict[str, Any], seconds: list[
     config = config | {"cluster": {**config["cluster"], **cluster}}
     simulation = Simulation(config, torch.device("cpu"))
     simulation.cluster.seconds_of = lambda worker, draw: seconds[worker][draw % 3]
+    simulation.new_algorithm = lambda: copy.copy(simulation.algorithm)  # with what watches it
     ledger = Ledger(simulation, start_of(len(simulation.cluster.workers) + bool(simulation.cluster.servers)))
     yielded: Callable[[Any, Tensor], None] = lambda worker, x: None  # noqa: E731
     if method.startswith("ea"):

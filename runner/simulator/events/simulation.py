@@ -55,7 +55,8 @@ class Simulation:
     ) -> None:
         self.config = config
         self.size, self.gpus_per_worker = config.workers, config.gpus_per_worker
-        self.algorithm = make_algorithm(config)
+        self.new_algorithm: Callable[[], Algorithm] = partial(make_algorithm, config)
+        self.algorithm = self.new_algorithm()
         self.algorithms: dict[int, Algorithm] = {}  # a copy for each worker and server, as on real processes
         self.replicas: Replicas | None = None
         self.source: Source = NoGradients() if config.timing_only else Echo()
@@ -133,7 +134,7 @@ class Simulation:
             plan = [each for each in plan if each.what in ("pauses", "resumes")]
 
         def copy_for(member: VirtualWorker) -> Any:
-            self.algorithms[member.rank] = make_algorithm(self.config)
+            self.algorithms[member.rank] = self.new_algorithm()
             return self.algorithms[member.rank]
 
         def start(worker: VirtualWorker) -> None:

@@ -45,7 +45,7 @@ def talk(config: Config, script: Script, server: Script | None = None, seconds: 
         seconds: of all gradients of a worker.
     """
     simulation = Simulation(config, CPU)
-    simulation.algorithm = Talk(script, server)  # type: ignore[assignment]
+    simulation.new_algorithm = lambda: Talk(script, server)
     if seconds is not None:
         simulation.cluster.seconds_of = lambda worker, draw: seconds[worker]
     simulation.run(lambda worker, x: None)
