@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from distsgd.algorithms.topology import Graph
+from distsgd.algorithms.topology import Graph, Phases, Topology
 from distsgd.core.conf import names
 from distsgd.core.conf.build import targets
 from distsgd.core.conf.graphs import graph_for, make_schedule, needed_settings, topologies_in
@@ -46,7 +46,7 @@ def resolve_graph(config: Config, algorithm: "Algorithm", iterations_per_epoch: 
 def _fitted(config: Config, algorithm: "Algorithm", iterations_per_epoch: int) -> "Algorithm":
     """Give the method the settings without which it would diverge on the graph, unless others were typed."""
     graph, name = make_graph(config, algorithm, config.workers, iterations_per_epoch), str(chosen(config, "topology"))
-    assert graph is not None
+    assert isinstance(graph, Topology | Phases)
     for key, value in needed_settings(graph, algorithm, name).items():
         if f"algorithm.{key}" not in config.typed:
             config.algorithm[key] = value

@@ -57,7 +57,7 @@ def _begin_at_own_defaults(config: Config) -> None:
     typed -= {"lr"} if is_open(config) and "optimizer.lr" in config.tuning.keys else set()
     given = {key: value for key, value in config.optimizer.items() if key in typed}
     declared = {key: each.default for key, each in _parameters(given, "optimizer").items() if key in READ_BY_THE_RUNNER}
-    node = {key: value for key, value in declared.items() if isinstance(value, int | float)}
+    node: Node = {key: value for key, value in declared.items() if isinstance(value, int | float)}
     node |= {key: [*value] for key, value in declared.items() if isinstance(value, tuple)}
     if given.get("reference_lr") is not None:
         node["lr"] = None

@@ -12,7 +12,7 @@ from distsgd.core.conf import letters
 from distsgd.core.conf.build import dotted, locate, parameters_of
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.request.compose import compose_all
-from distsgd.runner.request.request import Request, Setting
+from distsgd.runner.request.request import Request, Setting, ShortNames
 from distsgd.runner.request.typed import TOP, built_in_options
 from distsgd.runner.settings.config import conf_dir, has, select
 from distsgd.runner.settings.identity import VIRTUAL_GROUPS
@@ -59,6 +59,7 @@ def in_full(request: Request, lines_of: Callable[[Request], list[Request]] = lam
     _refuse_two_letters(short, configs)
     settings = tuple(map(expand, request))
     names = tuple((typed.key, full.key) for typed, full in zip(request, settings, strict=True) if typed in short)
+    _refuse_shared_key(request, settings, names if len(configs) > 1 else ())
     return replace(request, settings=settings, short_names=names)
 
 
@@ -74,6 +75,14 @@ def _arguments_called(name: str, config: Settings) -> set[str]:
     targets = {key: select(config, key) for key in config.typed if key.endswith("._target_") and has(config, key)}
     classes = {key.removesuffix("._target_"): target for key, target in targets.items() if target}
     return {f"{path}.{name}" for path, target in classes.items() if name in parameters_of(locate(target, path))}
+
+
+def _refuse_shared_key(request: Request, settings: Sequence[Setting], names: ShortNames) -> None:
+    """Refuse a letter of a sweep whose key another word has too. The methods could not tell whose value is left."""
+    for name, key in names:
+        others = {typed.key for typed, full in zip(request, settings, strict=True) if full.key == key} - {name}
+        if others and not key.endswith(f".{name}"):
+            raise ConfigError(f"{name} and {min(others)}", ..., f"both mean {key}", "write the full keys")
 
 
 def _refuse_two_letters(short: Sequence[Setting], configs: Sequence[Composed]) -> None:
