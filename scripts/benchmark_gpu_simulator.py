@@ -24,6 +24,7 @@ from gpu_peers import WORKS, Work
 
 HERE = Path(__file__).absolute().parent
 COMMON = "launcher=simulated gpus_per_node=1 schedule=constant steps=1M checkpoint_every_s=null results_dir=."
+COMMON += " problem.batched=graphs"
 IMAGES = "dataset=cifar10 dataset.root=../data"
 TEXT = "dataset=text dataset.root=../data/text.txt dataset.length=256"
 SELDOM = "evaluation.every_steps=1M dataset.test_samples=8"

@@ -18,6 +18,7 @@ from distsgd.runner.simulator.task import Task
 
 pytestmark = [pytest.mark.needs("stand_in"), pytest.mark.multiproc, pytest.mark.slow]
 BASE = "launcher=simulated device=cuda nodes=3 gpus_per_node=1 batch_size=8 steps=7 evaluation.every_steps=3"
+BASE += " problem.batched=graphs"
 GPT = "model=gpt dataset=shakespeare dataset.length=8 dataset.test_samples=4 model.layers=1 model.width=16"
 CAPTURED = [
     "model=resnet20",
