@@ -58,6 +58,25 @@ def rebinding():
     return Around(centred)
 
 
+def delaying():
+    def delayed(self, h):
+        if self.training:
+            self.before, self.seen = self.seen, h.detach().float().mean(0)
+        return h - self.before
+
+    model = Around(delayed)
+    model.register_buffer("before", torch.zeros(12))
+    return model
+
+
+def viewing():
+    def scaled(self, h):
+        h = self.more.conv(h.view(-1, 3, 2, 2).contiguous(memory_format=torch.channels_last))
+        return h.flatten(1) * self.more.conv.weight.view(3, -1).abs().mean()
+
+    return Around(scaled, conv=nn.Conv2d(3, 3, 3, padding=1))
+
+
 def quantized():
     return Around(lambda self, h: h * self.last.weight.detach().abs().sum())
 
@@ -80,7 +99,7 @@ def drawing_in_python():
 
 def clamping():
     def clamp(self, h):
-        self.last.weight.data.clamp_(-0.1, 0.1)
+        self.last.weight.data.clamp_(-9, 9)  # which changes nothing yet
         return h
 
     return Around(clamp)

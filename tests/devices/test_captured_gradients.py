@@ -26,6 +26,7 @@ CAPTURED = [
     "model=resnet20 problem.channels_last=true problem.accumulate=2",
     f"{GPT} model.dropout=0.2",
     *(f"model=captured_models:{each}" for each in ("dropping", "coloured", "hooked", "rebinding", "quantized")),
+    *(f"model=captured_models:{each}" for each in ("delaying", "viewing")),
     "model=captured_models:dropping precision=float32",
 ]
 NOT_CAPTURED = {

@@ -63,7 +63,7 @@ class TrainingPasses:
         add_to_all([buffers[name] for name in counters], [*counters.values()])
         replicas.take_back(held)
         replaced = [name for name, each in buffers.items() if name not in counters and held[name] is not each]
-        copy_all([buffers[name] for name in replaced], [held[name] for name in replaced])
+        copy_all([buffers[name] for name in replaced], [held[name].clone() for name in replaced])  # one may be another
 
     def load(self, ranks: slice, xs: Tensor, batches: Batch) -> None:
         self.weights.load(ranks, xs)

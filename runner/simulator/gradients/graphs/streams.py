@@ -9,7 +9,7 @@ import torch
 
 from distsgd.runner.simulator.gradients.graphs.probe import CannotCaptureError
 
-MUST_REGISTER = torch.__version__ < "2.16"  # later versions find the generators of a capture themselves
+IS_OLD = torch.__version__ < "2.16"
 
 
 class Stream:
@@ -25,8 +25,11 @@ class Stream:
         graph, default = torch.cuda.CUDAGraph(), torch.cuda.default_generators[self.device.index]
         state = default.graphsafe_get_state()
         default.graphsafe_set_state(generators[0])
-        for each in generators[1:] if MUST_REGISTER else ():
-            graph.register_generator_state(each)
+        if IS_OLD:  # later versions find a capture's generators themselves
+            for each in generators[1:]:
+                graph.register_generator_state(each)
+        else:  # a model that keeps a result, as weight_norm does, keeps nodes of autograd from another stream
+            torch.autograd.graph.set_override_stale_capture_stream(True)
         try:
             with torch.cuda.stream(self.cuda), _without_collecting():
                 graph.capture_begin(pool=self._pool, capture_error_mode="thread_local")  # loaders may pin memory
