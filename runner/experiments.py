@@ -20,7 +20,7 @@ from distsgd.runner.commands.serve import serve
 from distsgd.runner.commands.split import split
 from distsgd.runner.commands.topology import topology
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.machine import terminal, variables
+from distsgd.runner.machine import shortage, terminal, variables
 from distsgd.runner.report import tables
 from distsgd.runner.report.choosing import TableOptions
 from distsgd.runner.report.curves import csv_of
@@ -197,7 +197,8 @@ following.register(app)
 def main() -> None:
     terminal.show_everything()
     variables.settle()
-    app()
+    with shortage.ending_in_one_line("experiments"):
+        app()
 
 
 if __name__ == "__main__":

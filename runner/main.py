@@ -9,7 +9,7 @@ import sys
 
 from distsgd.runner.commands import help as helps
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.machine import terminal, variables
+from distsgd.runner.machine import shortage, terminal, variables
 from distsgd.runner.request.parsing import parse
 lazy from distsgd.runner import version
 lazy from distsgd.runner.commands.running import launch, prepare, report
@@ -20,7 +20,8 @@ def main() -> None:
     terminal.show_everything()
     variables.settle()
     try:
-        sys.exit(_main(sys.argv[1:]))
+        with shortage.ending_in_one_line("run-experiment"):
+            sys.exit(_main(sys.argv[1:]))
     except ConfigError as error:
         print(f"run-experiment: {error}", file=sys.stderr)
         sys.exit(2)

@@ -20,6 +20,7 @@ from distsgd.core.conf import secrets
 from distsgd.runner.configuration import code_fingerprint, job_variables, provenance, run_variables
 from distsgd.runner.errors import DataError, HaltedError, RunFailedError, UnwritableError
 from distsgd.runner.launchers.libraries import slow_imports
+from distsgd.runner.machine import shortage
 from distsgd.runner.machine.devices import without_kernels
 from distsgd.runner.machine.forking import NoResultError, in_fork
 from distsgd.runner.machine.halting import SIGNALS
@@ -111,8 +112,8 @@ def _reporting(runs: Sequence[RunFolder], rank: int) -> Iterator[None]:
     except HaltedError:
         raise
     except BaseException as error:
-        is_expected = isinstance(error, (RunFailedError, DataError))  # these need no traceback
-        text, trace = (str(error), "") if is_expected else (describe_error(error), traceback.format_exc())
+        line = str(error) if isinstance(error, RunFailedError | DataError) else shortage.described(error)
+        text, trace = (describe_error(error), traceback.format_exc()) if line is None else (line, "")
         for each in _unfinished(runs) or runs:
             each.write_error(rank, text, trace, by_method=is_by_method(error))
         _kill_loaders()

@@ -72,11 +72,6 @@ class LiveVectors(TorchDispatchMode):
         return Copies(self.kept, max(1.0, self.peak))
 
 
-def has_run_out(error: BaseException) -> bool:
-    """Return whether an error says that memory has run out. For the host's, torch has no type of its own."""
-    return isinstance(error, MemoryError | torch.OutOfMemoryError) or "allocate memory" in str(error)
-
-
 def total_on(device: torch.device) -> int:
     return torch.cuda.get_device_properties(device).total_memory if device.type == "cuda" else memory()
 

@@ -22,11 +22,11 @@ from distsgd.core.vectors import refuse_changed
 from distsgd.runner.cluster import make
 from distsgd.runner.configuration import code_fingerprint
 from distsgd.runner.machine.forking import NoResultError, in_fork
+from distsgd.runner.machine.shortage import lacks_memory
 from distsgd.runner.problems.problem import Problem
 from distsgd.runner.problems.randomness import kept_generators
 from distsgd.runner.runs.metrics import bytes_written
 from distsgd.runner.settings.schema import Config
-from distsgd.runner.simulator import memory
 from distsgd.runner.simulator.cache import CachedResult
 from distsgd.runner.simulator.events.simulation import Simulation
 from distsgd.runner.simulator.gradients.backend import Backend
@@ -109,7 +109,7 @@ def why_not_stacked(error: Exception, config: Config) -> str:
         text = str(error)
     elif frames[-1][1] is refuse_changed.__code__:  # only the event engine knows the line
         text = "the method changes a vector that it has passed on"
-    elif memory.has_run_out(error) or not isinstance(error, OF_AN_OPERATION):
+    elif lacks_memory(error) or not isinstance(error, OF_AN_OPERATION):
         return ""
     elif is_in_method and BRANCHES.search(str(error)):
         text = "the method branches on a tensor's value"
