@@ -113,7 +113,9 @@ def test_run_experiment_takes_each_flag_of_its_help(usage):
 def test_the_reference_has_every_key_of_set_and_every_variable():
     page = (ROOT / "docs/commands.md").read_text()
     source = "".join(each.read_text() for folder in ("distsgd", "runner") for each in (ROOT / folder).rglob("*.py"))
-    internal = {f"DISTSGD_{name}" for name in ("AGAIN", "INSIDE_RUN", "JOINED", "UNNEEDED", "WORKER_STORE")}
+    internal = {
+        f"DISTSGD_{name}" for name in ("AGAIN", "INSIDE_RUN", "JOINED", "LIBRARIES", "UNNEEDED", "WORKER_STORE")
+    }
     assert {*re.findall(r"DISTSGD_[A-Z_]+", page)} == {*re.findall(r"DISTSGD_[A-Z_]+", source)} - internal
     assert [key for key in (*FLAGS, *Settings._fields) if f"`{key}`" not in page] == []
 

@@ -50,7 +50,7 @@ def buffers_of(problem, k):
 def assert_equals_problem(model, shape, k=3, size=5, *, in_place=False, dtype=torch.float64, **options):
     problem = Problem(model, dtype=dtype, **options)
     inputs, labels = batch_of(shape, k, size, dtype=dtype)
-    stacked = stacking._stack(problem, (inputs[0], labels[0]))  # says why, if it refuses
+    stacked = stacked_model(problem, (inputs[0], labels[0]))
     xs = problem.x0 + 0.05 * torch.randn(k, problem.dimension, dtype=dtype)
     buffers, before = buffers_of(problem, k), buffers_of(problem, k)
     keys = [(row % 2, (row, 9)) for row in range(k)]
