@@ -107,7 +107,7 @@ def crops(device: str, folder: Path, count: int) -> Iterator[Line]:
 def models(is_tiny: bool, folder: Path) -> dict[str, str]:
     """Return the settings of each model. The data are made up, and the batches fit the GPU's memory."""
     for name, count in (("train", 4_000_000), ("val", 10_000)):
-        np.random.default_rng(0).integers(50257, size=count, dtype=np.uint16).tofile(folder / f"{name}.bin")
+        np.random.default_rng(count).integers(50257, size=count, dtype=np.uint16).tofile(folder / f"{name}.bin")
     text, images = f"dataset=text dataset.root={folder}/*.bin", "dataset=synthetic dataset.test_samples=8"
     if is_tiny:
         return {

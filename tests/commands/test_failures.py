@@ -155,7 +155,7 @@ def test_one_whose_image_cannot_be_read_says_so_in_a_line_and_leaves_no_loader_b
         for label in ("a", "b"):
             folder = tmp_path / "images" / part / label
             folder.mkdir(parents=True)
-            Image.new("RGB", (40, 40)).save(folder / "0000.JPEG")
+            Image.new("RGB", (40, 40), "white" if part == "val" else "black").save(folder / "0000.JPEG")
             for number in range(1, count):
                 (folder / f"{number:04d}.JPEG").symlink_to("0000.JPEG")
     for number in range(1, 900, 2):
