@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import psutil
 from commands.commandline import content, the_run, type_in
 from slurm.waiting import until
 
@@ -82,8 +83,7 @@ def test_one_job_survives_kills_and_a_dead_node_and_resumes_after_its_time_limit
     until_present(run, 0, 1, 2)
 
     worker, other = board.record(0), board.record(1)
-    server = int(Path(f"/proc/{other['pid']}/stat").read_text().split()[3])
-    task = int(Path(f"/proc/{server}/stat").read_text().split()[3])
+    task = next(each.pid for each in psutil.Process(other["pid"]).parents() if each.parent().name() == "sh")
     for process in (worker["pid"], task):
         os.kill(process, signal.SIGKILL)
     until_back(run, 0, worker["name"])

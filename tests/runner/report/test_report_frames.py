@@ -9,7 +9,7 @@ from refusals import refused
 
 from distsgd.runner.report import frames, tables
 
-finite = st.floats(-1e6, 1e6)
+finite = st.floats(-1e4, 1e4)  # a larger cross-entropy counts as diverged
 
 
 @pytest.mark.slow
