@@ -38,7 +38,7 @@ LIBRARY = {  # the packages of distsgd/ that work without the runner, and what e
     "integrations": ("core", "own_loop", "split_batch", "participant", "transformers", "accelerate", "lightning"),
 }
 ON_DEMAND = {
-    "text.py": {"chardet"},
+    "text.py": {"charset_normalizer"},
     "bucket.py": {"obstore"},
     "graph_files.py": {"networkx", "scipy"},
 }

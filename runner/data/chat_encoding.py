@@ -22,7 +22,7 @@ from distsgd.runner.data.token_cache import Encoded, cached
 from distsgd.runner.data.tokens import Numbers
 from distsgd.runner.errors import ConfigError
 
-VERSION = 2  # part of the cache key; increase it when the same files yield different tokens
+VERSION = 1  # part of the cache key; increase it when the same files yield different tokens
 ARRAYS = ("tokens.npy", "trained.npy", "ends.npy")
 SHOWN_PARTS, SHOWN_CHARACTERS = 6, 300
 REMARKS = {

@@ -1,6 +1,6 @@
 """Read the documents in a file: its whole text, or the text of each record.
 
-Plain text is Unicode, or in a code page of Windows. Records under another ending, such as JSON Lines in a .txt file,
+Plain text is UTF-8, UTF-16, UTF-32 or Windows-1252. Records under another ending, such as JSON Lines in a .txt file,
 are refused unless `dataset.column` is null. Empty texts are skipped.
 
 <|endoftext|>, <|end_of_text|> and </s> separate documents, unless </s> closes an HTML tag. A separator that is also a

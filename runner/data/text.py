@@ -21,7 +21,7 @@ from distsgd.runner.errors import ConfigError, require
 
 END = 0xFF  # ends each document when tokens are bytes; UTF-8 never uses this byte
 HELD_OUT = 0.1
-READER = 5  # part of the cache key; increase it when the same files yield different documents
+READER = 4  # part of the cache key; increase it when the same files yield different documents
 Bytes = np.ndarray[tuple[int], np.dtype[np.uint8]]
 
 

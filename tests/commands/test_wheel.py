@@ -99,7 +99,7 @@ def test_the_readmes_installation_for_join_replaces_nothing(wheel: Path, tmp_pat
     venv.create(tmp_path / "env", symlinks=True)
     own = {"torch": "2.15.0", "transformers": "4.57.0", "accelerate": "1.10.0", "lightning": "2.5.0", "numpy": "1.26.0"}
     pip("install", *(empty_wheel(tmp_path, *each) for each in own.items()))
-    for name in (*own, "psutil", "pyyaml", "chardet"):
+    for name in (*own, "psutil", "pyyaml", "charset_normalizer"):
         empty_wheel(tmp_path, name, "99")
     empty_wheel(tmp_path, "torchvision", "99", "torch==99")
     [line] = re.findall(r"^pip install .*", (ROOT / "README.md").read_text(), re.MULTILINE)

@@ -80,8 +80,8 @@ def _read(content: bytes, reading: Reading, path: Path) -> list[Links]:
         return links_in(_parsed(_arrays, content), reading)
     try:
         text = decoded(content, path).rstrip("\x1a")
-    except ConfigError as error:
-        raise GraphError(f"is in an unknown format, or {error.problem}; {FORMATS}") from None
+    except ConfigError:
+        raise GraphError(f"is in an unknown format or encoding; {FORMATS}") from None
     if (lines := text.count("\n")) > MOST_LINES:
         raise GraphError(f"has {lines:,} lines, and the limit is {MOST_LINES:,}; use a graph with fewer edges")
     for reader, beginning in OF_NETWORKX.items():
