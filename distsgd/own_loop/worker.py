@@ -6,7 +6,6 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, TypeVar, cast
 
 import torch
-import torch.distributed as dist
 from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import Nothing
@@ -18,7 +17,7 @@ from distsgd.core.environment import env
 from distsgd.core.handles import Composed, Ready, then
 from distsgd.core.member import GRADIENTS
 from distsgd.core.real.driver import Request, drive
-from distsgd.core.real.exchange import Exchange, wait_for
+from distsgd.core.real.exchange import Exchange, Work, wait_for
 from distsgd.core.real.transport import MeanRequest
 from distsgd.core.real.worker import GradientRequest, RealWorker
 from distsgd.core.serialization import instances_in
@@ -96,7 +95,7 @@ class LoopWorker(RealWorker):
         self.aligns_rounds = False  # a method that begins late counts its steps from the start of the training
         self.on_change: Callable[[Tensor, Tensor], None] | None = None  # sees x and `since` before each mean
         self._exchanges: list[Request[dict[int, Payload]]] = []
-        self._means: list[dist.Work] = []
+        self._means: list[Work] = []
         self.origin = int(env.new_name()[:15], 16)  # of its state, with `elastic`. See `Activity`
         self.saved_with: int | None = None  # the label of the view in which a loaded state was saved
         self.steps_taken = 0  # with `by_speed`: those that the script has seen

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from functools import cache
 from pathlib import Path
+from typing import Any
 
 from distsgd.runner.report.derived import Frame, tuned_values
 from distsgd.runner.report.unfinished import search_of, searches, stand_in
@@ -35,7 +36,7 @@ def with_edges(frame: Frame) -> Frame:
 
 
 def _is_at_edge(key: str, chosen: float, trials: Sequence[Run]) -> bool:
-    tried = {(trial.values if key == "lr" else trial.settings).get(key) for trial in trials} - {None}
+    tried: set[Any] = {(trial.values if key == "lr" else trial.settings).get(key) for trial in trials} - {None}
     is_limit = key != "lr" and chosen in _LIMITS
     return bool(tried) and not is_limit and as_meant(chosen) in (min(tried), max(tried))
 
