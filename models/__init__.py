@@ -22,6 +22,8 @@ if TYPE_CHECKING:  # type checkers cannot follow `__getattr__`
     from distsgd.models.small import cifar_cnn as cifar_cnn
     from distsgd.models.small import lenet as lenet
     from distsgd.models.small import mlp as mlp
+    from distsgd.models.small import mnist_2nn as mnist_2nn
+    from distsgd.models.small import mnist_cnn as mnist_cnn
     from distsgd.models.small import strided_cnn as strided_cnn
     from distsgd.models.small import strided_cnn_bn as strided_cnn_bn
     from distsgd.models.transformer import gpt as gpt
@@ -41,6 +43,8 @@ MODELS = {
     "gpt": Traits("transformer", optimizer="adamw_matrices"),
     "lenet": Traits("small"),
     "mlp": Traits("small"),
+    "mnist_2nn": Traits("small"),
+    "mnist_cnn": Traits("small"),
     "mobilenet_cifar": Traits("cifar"),
     "resnet18": Traits("resnet", needs_torchvision=True),
     "resnet18_cifar": Traits("resnet", needs_torchvision=True),

@@ -1,4 +1,4 @@
-"""Networks small enough for a CPU: mlp, lenet, two strided networks and the CIFAR-10 network of the SASGD papers."""
+"""Networks small enough for a CPU: mlp, lenet, two strided networks, and those of the FedAvg and SASGD papers."""
 
 from collections.abc import Sequence
 
@@ -47,6 +47,27 @@ def lenet(shape: Sequence[int], classes: int) -> nn.Sequential:
         nn.Linear(120, 84),
         nn.ReLU(),
         nn.Linear(84, classes),
+    )
+
+
+def mnist_2nn(shape: Sequence[int], classes: int) -> nn.Sequential:
+    """Build the "2NN" of McMahan et al. 2017 (arXiv:1602.05629). It has 199,210 parameters for 1x28x28, 10 classes."""
+    return mlp(shape, classes, hidden=(200, 200))
+
+
+def mnist_cnn(shape: Sequence[int], classes: int) -> nn.Sequential:
+    """Build the CNN of McMahan et al. 2017 (arXiv:1602.05629).
+
+    It takes images of at least 4x4 pixels. It has 1,663,370 parameters for 1x28x28 and 10 classes.
+    """
+    c, h, w = check_shape("mnist_cnn", shape, at_least=4)
+    return nn.Sequential(
+        *(nn.Conv2d(c, 32, 5, padding=2), nn.ReLU(), nn.MaxPool2d(2)),
+        *(nn.Conv2d(32, 64, 5, padding=2), nn.ReLU(), nn.MaxPool2d(2)),
+        nn.Flatten(),
+        nn.Linear(64 * (h // 4) * (w // 4), 512),
+        nn.ReLU(),
+        nn.Linear(512, classes),
     )
 
 

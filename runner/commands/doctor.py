@@ -227,11 +227,11 @@ def slurm() -> Iterator[Finding]:
 def data_sets() -> Iterator[Finding]:
     """Look for the datasets' files, without reading them."""
     try:
-        from distsgd.runner.data import cifar, fashion_mnist, files
+        from distsgd.runner.data import cifar, files, idx_files
     except Exception:  # the check of torch reports this
         return
     yield Finding("ok", "datasets digits and synthetic: built in")
-    known = {"fashion_mnist": (fashion_mnist.layouts(None), fashion_mnist.REMEDY)}
+    known = {each.name: (each.layouts(None), each.remedy) for each in (idx_files.MNIST, idx_files.FASHION_MNIST)}
     known |= {name: (cifar.layouts(name, None), cifar.REMEDY) for name in ("cifar10", "cifar100")}
     for name, (layouts, remedy) in known.items():
         if (found := files.complete(layouts)) is not None:

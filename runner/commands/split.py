@@ -72,8 +72,10 @@ def split(
 def _counts(config: Config) -> NDArray[Any]:
     """Count the samples of each worker and class."""
     require(not (config.timing_only or config.is_analytic), "problem", config.choices["problem"], "has no samples")
-    labels = data.prepare(config.dataset).train_labels
-    shards = getattr(sampler_of(config, labels), "shards", None)
+    dataset = data.prepare(config.dataset)
+    labels = dataset.train_labels
+    sampler = sampler_of(config, labels, train_clients=getattr(dataset, "train_clients", None))
+    shards = getattr(sampler, "shards", None)
     problem = "gives no worker samples of its own"
     require(shards is not None, "sampling", chosen(config, "sampling"), problem, "try sampling=dirichlet")
     assert shards is not None

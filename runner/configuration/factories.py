@@ -46,7 +46,8 @@ def make_sampler(config: Config, dataset: Dataset) -> Sampler:
         problem = f"needs rounds after which all workers have the same model; {chosen(config, 'algorithm')} names none"
         remedy = "use a method such as algorithm=fedavg, or give your own a property `round_steps` with their length"
         raise ConfigError("clients", config.clients, problem, remedy)
-    return sampler_of(config, dataset.train_labels, trained_samples(dataset, share) if share else None, round_steps)
+    kept = trained_samples(dataset, share) if share else None
+    return sampler_of(config, dataset.train_labels, kept, round_steps, getattr(dataset, "train_clients", None))
 
 
 def make_task(config: Config, device: torch.device, rank: int = 0) -> tuple[Dataset, Problem]:

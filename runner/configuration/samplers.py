@@ -21,7 +21,13 @@ from distsgd.runner.settings.identity import chosen
 from distsgd.runner.settings.schema import Config
 
 
-def sampler_of(config: Config, labels: Tensor, kept: Tensor | None = None, round_steps: int = 1) -> Sampler:
+def sampler_of(
+    config: Config,
+    labels: Tensor,
+    kept: Tensor | None = None,
+    round_steps: int = 1,
+    train_clients: Tensor | None = None,
+) -> Sampler:
     """Return the sampler for a training set with these labels, or for only its samples with the numbers `kept`."""
     if is_built_in := names.short(config.sampling["_target_"]).startswith("runner."):
         labels = as_classes(labels)
@@ -32,12 +38,13 @@ def sampler_of(config: Config, labels: Tensor, kept: Tensor | None = None, round
             sampler: Sampler = build(config.sampling, "sampling", labels if kept is None else labels[kept], **given)
         return sampler if kept is None else Renumbered(sampler, kept)
     if kept is None:
-        shards = _shards(config, labels)
+        shards = _shards(config, labels, train_clients)
     elif config.clients and is_built_in:  # or the validation would take all samples of a small client
         labels = labels[kept]
-        shards = [kept[each] for each in _shards(config, labels)]
+        train_clients = None if train_clients is None else train_clients[kept]
+        shards = [kept[each] for each in _shards(config, labels, train_clients)]
     else:
-        shards = _shards(config, labels)
+        shards = _shards(config, labels, train_clients)
         is_kept = torch.zeros(len(labels), dtype=torch.bool).index_fill_(0, kept, True)
         shards = [each[is_kept[each]] for each in shards]  # the split saw all labels, because it may come from a file
         problem = "gives a worker only samples that the validation takes"
@@ -80,7 +87,7 @@ def _is_split(config: Config) -> bool:
     return "ranks" not in parameters and (not takes_any or "workers" in parameters)
 
 
-def _shards(config: Config, labels: Tensor) -> list[Tensor]:
+def _shards(config: Config, labels: Tensor, train_clients: Tensor | None = None) -> list[Tensor]:
     count = config.clients or config.workers
     if config.clients is not None:
         _check_clients(config, config.clients, len(labels))
@@ -94,7 +101,10 @@ def _shards(config: Config, labels: Tensor) -> list[Tensor]:
     own = node.pop("seed", None)
     require(own is None or (type(own) is int and own >= 0), "sampling.seed", own, "must be 0 or more, or null")
     seed = config.seed if own is None else own
-    arguments = {"workers": count} | ({"seed": seed} if "seed" in parameters else {})
+    arguments: dict[str, object] = {"workers": count}
+    arguments |= {"seed": seed} if "seed" in parameters else {}
+    if train_clients is not None and name == "natural" and "train_clients" in parameters:
+        arguments["train_clients"] = train_clients.numpy()
     with kept_generators(), refusing("sampling", name, "fails"):
         seed_generators(seed, "split")  # every process must get the same split, whatever it draws from
         returned = build(node, "sampling", labels.cpu().numpy().copy(), **arguments)

@@ -43,6 +43,19 @@ def converted(train: Any, test: Any, classes: int, channels_last: bool | None) -
     return Arrays((samples[0], labels[0]), (samples[1], labels[1]), is_table, names, is_last)
 
 
+def numbered_clients(train: Any, test: Any, sizes: tuple[int, int]) -> tuple[Tensor, Tensor | None]:
+    """Number the clients of the training samples in the order of their names. Any other client gets -1."""
+    given = [np.asarray(each) for each in ([train] if test is None else [train, test])]
+    for part, names, size in zip(PARTS, given, sizes, strict=False):
+        if names.shape != (size,):
+            raise _refusal(f"the {part} clients have the shape {names.shape}", f"name one for each of {size} samples")
+    known, numbers = np.unique(given[0], return_inverse=True)
+    if test is None:
+        return torch.from_numpy(numbers), None
+    places = np.searchsorted(known, given[1]) % len(known)
+    return torch.from_numpy(numbers), torch.from_numpy(np.where(known[places] == given[1], places, -1))
+
+
 def _refusal(problem: str, remedy: str = "") -> ConfigError:
     return ConfigError("dataset", ..., problem, remedy)
 

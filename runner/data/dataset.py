@@ -150,7 +150,12 @@ class InMemory:
         crop_padding: pad training images with this many black pixels on each side, then crop them at random.
         flip: flip half of the training images horizontally.
         fingerprint: a function that returns an identifier of the data. By default the tensors are hashed.
+        clients: the name or number of each training sample's client, and of each test sample's or None.
+            `sampling=natural` splits the data by them.
     """
+
+    train_clients: Tensor | None = None  # (train_size,) int64, numbered from 0
+    test_clients: Tensor | None = None  # (test_size,) int64; -1 for a client without training samples
 
     def __init__(
         self,
@@ -165,6 +170,7 @@ class InMemory:
         crop_padding: int = 0,
         flip: bool = False,
         fingerprint: Callable[[], str | None] | None = None,
+        clients: tuple[Any, Any] | None = None,
     ) -> None:
         given = arrays.converted(train, test, classes, channels_last)
         self._train, self._test = given.train, given.test
@@ -177,6 +183,8 @@ class InMemory:
         channels, test_channels = images.shape[1], self._test[0].shape[1]
         problem = f"training samples have {channels} columns or channels, but test samples have {test_channels}"
         require(channels == test_channels, "dataset", ..., problem)
+        if clients is not None:
+            self.train_clients, self.test_clients = arrays.numbered_clients(*clients, (self.train_size, self.test_size))
         if is_table and (crop_padding or flip):
             raise ConfigError("dataset", ..., "crop_padding and flip are for images", "leave them out for a table")
         if is_table or white is None or mean is None or std is None:
@@ -210,7 +218,8 @@ class InMemory:
 
     @cached_property
     def _fingerprint(self) -> str | None:
-        return self._identify() if self._identify else of_tensors(*self._train, *self._test)
+        clients = [each for each in (self.train_clients, self.test_clients) if each is not None]
+        return self._identify() if self._identify else of_tensors(*self._train, *self._test, *clients)
 
     def to(self, device: str | torch.device | None = None, dtype: torch.dtype | None = None) -> Self:
         other = copy.copy(self)

@@ -168,7 +168,7 @@ class OwnShards(Sampler):
 class ByLabel(OwnShards):
     """Sorts the samples by class (text: by document) and cuts them into one equal shard per rank.
 
-    This follows McMahan et al. 2017, arXiv:1602.05629. The last few samples may be left out.
+    The last few samples may be left out. For the split of FedAvg's paper, see `splits.label_shards`.
     """
 
     def __init__(self, train_labels: Tensor, seed: int, ranks: int, batch_size: int) -> None:

@@ -60,6 +60,32 @@ def dirichlet(
     return _drawn(random, labels, workers, alpha, bool(capped), least, wanted, MOST_DRAWS)
 
 
+def label_shards(labels: np.ndarray, workers: int, *, shards: int = 2, seed: int = 0) -> list[np.ndarray]:
+    """Sort the samples by class, cut them into equal shards, and give each worker `shards` of them at random.
+
+    This is the "pathological" split of McMahan et al. 2017, arXiv:1602.05629. Every sample goes to exactly one worker.
+    """
+    most = len(labels) // workers
+    problem = f"must be from 1 to {most}, since {workers} workers or clients share {len(labels)} samples"
+    require(1 <= shards <= most, "sampling.shards", shards, problem)
+    pieces = np.array_split(np.argsort(labels, kind="stable"), workers * shards)
+    dealt = np.random.default_rng(seed).permutation(len(pieces)).reshape(workers, shards)
+    return [np.concatenate([pieces[each] for each in hand]) for hand in dealt]
+
+
+def natural(labels: np.ndarray, workers: int, *, train_clients: np.ndarray | None = None) -> list[np.ndarray]:
+    """Split by the client that the dataset names for each sample. Client c goes, whole, to worker c mod `workers`."""
+    if train_clients is None:
+        remedy = "name their column with dataset=huggingface dataset.client=NAME, or pass clients= to InMemory"
+        raise ConfigError("sampling", "natural", "needs a dataset that names the client of each sample", remedy)
+    owners = train_clients % workers
+    sizes = np.bincount(owners, minlength=workers)
+    problem = f"the samples that are trained on have {len(np.unique(train_clients)):,} clients, so not all "
+    problem += f"of {workers:,} workers or clients get one"
+    require(sizes.all(), "sampling", "natural", problem, "lower nodes or clients, or the share of the validation")
+    return np.split(np.argsort(owners, kind="stable"), sizes.cumsum()[:-1])
+
+
 def _equal_shards(random: np.random.Generator, labels: np.ndarray, workers: int, alpha: float) -> list[np.ndarray]:
     """Split as the code of Lin et al. 2021 does (arXiv:2102.04761), but keep the remainder that it drops.
 

@@ -59,7 +59,9 @@ CAME_BESIDE = {"algorithm": {"period": "in_turns", "rounds": "biased"}, "model":
 NEW_NAMES = {
     "algorithm": ("d2", "relaysgd"),
     "topology": ("chain", "tree", "file", "davis", "small_world"),
-    "sampling": ("dirichlet",),
+    "sampling": ("dirichlet", "label_shards", "natural"),
+    "dataset": ("mnist", "huggingface"),
+    "model": ("mnist_2nn", "mnist_cnn"),
     "optimizer": ("gradient_descent",),
 }
 """Options that came after users could have their own of these names. Those keep their identities."""

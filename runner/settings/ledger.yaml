@@ -1948,3 +1948,18 @@ algorithm/scaffold:
   momentum: keep
   weighted: false
   global_rate: 1.0
+dataset/mnist:
+  _target_: runner.data.mnist.mnist
+  augment: false
+  train_samples: null
+  test_samples: null
+sampling/label_shards:
+  _target_: runner.data.splits.label_shards
+  shards: 2
+  seed: null
+sampling/natural:
+  _target_: runner.data.splits.natural
+model/mnist_2nn:
+  _target_: models.mnist_2nn
+model/mnist_cnn:
+  _target_: models.mnist_cnn

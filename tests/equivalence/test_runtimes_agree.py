@@ -28,7 +28,7 @@ from harness import (
 from omegaconf import OmegaConf
 
 from distsgd.core.conf.build import locate
-from distsgd.runner.data.fashion_mnist import DEBIAN
+from distsgd.runner.data.idx_files import FASHION_MNIST
 from distsgd.runner.settings.config import conf_dir
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.simulator.events.simulation import Simulation
@@ -44,6 +44,7 @@ TRAINING = (
     *("batch_size=8", "device=cpu", "epochs=2", "schedule=cosine"),
     *("optimizer.momentum=0.9", "optimizer.weight_decay=0.01", "dataset.test_samples=100"),
 )
+[DEBIAN] = FASHION_MNIST.installed
 IMAGES = ("dataset=fashion_mnist",) if DEBIAN.exists() else ("dataset=synthetic", "dataset.shape=[1,28,28]")
 LENET = (*IMAGES, "model=lenet", "dataset.test_samples=500")
 RESNET = ("dataset=synthetic", "dataset.shape=[1,12,12]", "model=resnet20", "dataset.train_samples=96")

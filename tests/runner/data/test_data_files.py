@@ -15,9 +15,11 @@ import pytest
 import torch
 from refusals import refused
 
-from distsgd.runner.data import load, prepare
+from distsgd.runner.data import idx_files, load, prepare
 from distsgd.runner.data.cifar import BINARY, PYTHON, cifar10, cifar100
-from distsgd.runner.data.fashion_mnist import FILES, UNPACKED, fashion_mnist
+from distsgd.runner.data.fashion_mnist import fashion_mnist
+from distsgd.runner.data.idx_files import DOTTED, FILES, UNPACKED
+from distsgd.runner.data.mnist import mnist
 from distsgd.runner.errors import DataError
 from distsgd.runner.request.compose import compose
 from distsgd.runner.request.request import Request
@@ -98,6 +100,24 @@ def test_fashion_mnist_in_torchvision_layout_unpacked(fashion, tmp_path):
         (raw / unpacked).write_bytes(gzip.decompress((fashion / packed).read_bytes()))
     check_fashion(fashion_mnist(root=str(tmp_path)))
     shutil.rmtree(raw)
+
+
+@pytest.mark.parametrize(("folder", "names"), [(".", DOTTED), ("MNIST/raw", UNPACKED)])
+def test_mnist_as_people_unpack_it(fashion, tmp_path, folder, names):
+    (tmp_path / folder).mkdir(parents=True, exist_ok=True)
+    for packed, unpacked in zip(FILES, names, strict=True):
+        (tmp_path / folder / unpacked).write_bytes(gzip.decompress((fashion / packed).read_bytes()))
+    x, y = mnist(root=str(tmp_path)).train_batch(torch.tensor([0]), seed=0, epoch=0)
+    assert y.tolist() == [9]
+    torch.testing.assert_close(x, torch.full((1, 1, 28, 28), (1 - 0.1307) / 0.3081))
+    shutil.rmtree(tmp_path)
+
+
+def test_fashion_mnist_is_not_taken_for_mnist(fashion, monkeypatch):
+    published = idx_files.FASHION_MNIST._replace(fingerprint=fashion_mnist(root=str(fashion)).fingerprint())
+    monkeypatch.setattr(idx_files, "FASHION_MNIST", published)
+    with refused("dataset.root", mentions=["found no mnist", "dataset.download=true"]):
+        mnist(root=str(fashion))
 
 
 def test_a_missing_root_is_refused(tmp_path):

@@ -14,6 +14,7 @@ from distsgd.runner.data.cifar import BINARY, PYTHON
 from distsgd.runner.data.dataset import InMemory
 from distsgd.runner.data.digits import digits
 from distsgd.runner.data.fingerprint import of_content, of_tensors
+from distsgd.runner.data.idx_files import FILES, UNPACKED
 from distsgd.runner.data.imagenet import imagenet
 from distsgd.runner.data.synthetic import synthetic
 from distsgd.runner.errors import DataError
@@ -69,7 +70,7 @@ def test_other_data_in_the_files_of_fashion_mnist_are_not(tmp_path):
     for folder in (packed, unpacked):
         folder.mkdir()
     for file, plain, sizes in zip(
-        fashion.FILES, fashion.UNPACKED, [(60_000, 28, 28), (60_000,), (10_000, 28, 28), (10_000,)], strict=True
+        FILES, UNPACKED, [(60_000, 28, 28), (60_000,), (10_000, 28, 28), (10_000,)], strict=True
     ):
         header = bytes([0, 0, 8, len(sizes)]) + np.array(sizes, ">u4").tobytes()
         content = header + bytes(int(np.prod(sizes)))

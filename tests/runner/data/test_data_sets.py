@@ -218,10 +218,11 @@ def test_each_sampling_file_states_the_defaults_of_its_class(file):
     build = locate(node.pop("_target_"), "sampling")
     parameters = inspect.signature(build).parameters
     if "workers" in parameters:  # a split, whose seed is the run's unless it is set
-        assert node.pop("seed") is None
+        assert "seed" not in parameters or node.pop("seed") is None
     else:
         assert issubclass(build, Sampler)
-    assert node == {name: p.default for name, p in parameters.items() if name not in {*TOOLS, "labels", "workers"}}
+    given = {*TOOLS, "labels", "workers", "train_clients"}
+    assert node == {name: p.default for name, p in parameters.items() if name not in given}
 
 
 def test_prepare_and_load_take_the_configuration():
