@@ -20,7 +20,7 @@ defaults:
   - override hydra/hydra_logging: none
 
 nodes: 4                   # training nodes; a worker is a node unless algorithm.worker says gpu
-gpus_per_node: null        # processes per node; null: 1 locally, launcher.gpus_per_node on SLURM, else the cluster's
+gpus_per_node: null        # processes per node; null: 1, but launcher.gpus_per_node on SLURM, or a named cluster's
 epochs: 10
 steps: null                # the length of the run in iterations, instead of epochs
 tokens: null               # the length of the run in tokens, instead of epochs

@@ -60,5 +60,5 @@ def test_the_comparison_gives_the_table_of_the_page_and_a_figure(typed, tmp_path
 @pytest.mark.slow
 def test_the_same_command_makes_jobs_for_slurm(typed):
     [simulated], [submitted] = TUNE, SUBMIT
-    assert submitted == [*simulated[:-1], "launcher=slurm", "launcher.partition=gpu"]
+    assert submitted == [*simulated[:-1], "launcher=slurm", "launcher.partition=gpu", "gpus_per_node=1"]
     assert "#SBATCH --nodes=16" in typed([[*submitted, "dry_run=true"]])

@@ -1,2 +1,2 @@
-# No virtual cluster: the run uses real processes. launcher=simulated defaults to cluster=10gbe.
+# No virtual cluster: the run uses real processes. launcher=simulated defaults to default/10gbe.yaml.
 {}

@@ -1,6 +1,6 @@
 # Simulates a whole cluster in one process, with a virtual clock (docs/simulator.md).
 defaults:
-  - override /cluster@_global_.cluster: 10gbe
+  - override /cluster@_global_.cluster: default/10gbe
 
 kind: simulated
 at_once: null              # how many stacks of runs train in parallel; null: one per core or GPU, as memory allows

@@ -97,7 +97,18 @@ def plain(composed: DictConfig, choices: dict[str, str | None]) -> Composed:
     if with_colon := [target for target in targets(container) if ":" in target]:
         config["colon_targets"] = with_colon  # `resolve` removes this, and uses it to find a run of an earlier version
     config["choices"] = {group: option for group, option in choices.items() if not group.startswith("hydra/")}
+    if config.choices.get("cluster") == "default/10gbe":
+        _name_default_cluster(config)
     return config
+
+
+def _name_default_cluster(config: Composed) -> None:
+    """Spell the default cluster as `cluster=10gbe gpus_per_node=1`, so that both find the same runs."""
+    config["choices"]["cluster"] = "10gbe"
+    if has(config, "cluster.gpus_per_node") and config["cluster"]["gpus_per_node"] is None:
+        config["cluster"]["gpus_per_node"] = 8  # as in 10gbe.yaml
+        if config["gpus_per_node"] is None:
+            config["gpus_per_node"] = 1
 
 
 def checked(config: Composed, typed: Sequence[str] = ()) -> Composed:

@@ -13,7 +13,8 @@ from omegaconf import OmegaConf
 
 WAYS = {
     "nodes=2 launcher=local": "# allreduce 2 nodes seed 0: launcher local, 2 processes, new",
-    "nodes=2 launcher=simulated": "# allreduce 2 nodes x 8 seed 0: launcher simulated, 1 process, new",
+    "nodes=2 launcher=simulated": "# allreduce 2 nodes seed 0: launcher simulated, 1 process, new",
+    "nodes=2 launcher=simulated cluster=10gbe": "# allreduce 2 nodes x 8 seed 0: launcher simulated, 1 process, new",
     "nodes=2 launcher=slurm launcher.gpus_per_node=3 algorithm=easgd": (
         "# easgd 2 nodes x 3 seed 0: launcher slurm, 7 processes, new"
     ),

@@ -119,7 +119,7 @@ VIRTUAL = {
     "launcher=simulated cluster.compute.distribution=gamma": ["cluster.compute.distribution='gamma'", "lognormal"],
     "launcher=simulated cluster.compute.trace=nowhere": ["cluster.compute.trace=nowhere", "cannot be read", "folder"],
     "launcher=simulated cluster.compute.slow=3": ["cluster.compute.slow=3", "{3: 2.0}"],
-    "launcher=simulated cluster.compute.sleep_ranks=[0,32]": ["cluster.compute.sleep_ranks", "no GPU 32", "0 to 31"],
+    "launcher=simulated cluster.compute.sleep_ranks=[0,4]": ["cluster.compute.sleep_ranks", "no GPU 4", "0 to 3"],
     "launcher=simulated 'failures.plan=[{worker: 4, dies_at_s: 1}]'": [
         *("failures.plan", "{worker: 4, dies_at_s: 1}", "no worker 4", "0 to 3")
     ],
@@ -130,7 +130,7 @@ VIRTUAL = {
     "launcher=simulated backend=gloo": ["backend=gloo", "virtual workers", "leave it out"],
     "launcher=simulated launcher.threads=0": ["launcher.threads=0", "1 or more"],
     "launcher=simulated problem=none": ["cost=none", "problem=none", "cost=resnet50_v100"],
-    "launcher=simulated problem=none cost=resnet50_v100 problem.train_samples=31": [
+    "launcher=simulated cluster=10gbe problem=none cost=resnet50_v100 problem.train_samples=31": [
         *("problem.train_samples=31", "global batch of 32", "fewer nodes")
     ],
     "launcher=simulated problem=none cost=resnet50_v100 evaluation.every=2": [

@@ -7,6 +7,7 @@ import json
 import shutil
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +27,14 @@ pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 HERE = Path(__file__).parent
 DEFAULTS = {"algorithm=diloco": "algorithm.outer_momentum=0.5"}
 """Of then, where they are others now: typed, they find the earlier runs."""
+
+
+def upgraded(line: Sequence[str]) -> list[str]:
+    """Add the settings with which CHANGELOG.md says that a command finds its earlier run."""
+    words = [*line, *(DEFAULTS[word] for word in line if word in DEFAULTS)]
+    if "launcher=simulated" in line and not any(word.startswith("cluster=") for word in line):
+        words.append("cluster=10gbe")
+    return words
 
 
 @pytest.fixture(scope="module")
@@ -71,7 +80,7 @@ def test_every_run_lies_where_it_lay(record: dict[str, Any]) -> None:
     """One that a correction concerns lies beside it, and the earlier one's name is the beginning of its own."""
     assert len(record["lines"]) > 90
     moved = []
-    lines = [[*line, *(DEFAULTS[word] for word in line if word in DEFAULTS)] for line in record["lines"]]
+    lines = [*map(upgraded, record["lines"])]
     for line, before, cells in zip(lines, record["where"], compose_all([*map(Request.of, lines)]), strict=True):
         for was, (config, _) in zip(before, cells, strict=True):
             now = str(run_folder(resolve(config)))
@@ -98,7 +107,7 @@ def test_its_curves_are_the_same(record: dict[str, Any]) -> None:
 @pytest.mark.parametrize("name", RUNS)
 def test_typed_again_its_run_is_found(name: str, record: dict[str, Any]) -> None:
     before = runs()
-    again = said(run_experiment.main, *RUNS[name])
+    again = said(run_experiment.main, *upgraded(RUNS[name]))
     corrected = 2 if name == "virtual" else 0  # adpsgd, with two seeds
     assert again.count("made again, because") == corrected, again
     assert again.count("already finished") == (2 if name == "virtual" else 1), again
@@ -113,7 +122,7 @@ def test_an_interrupted_run_of_it_goes_on(name: str, record: dict[str, Any]) -> 
     whole = told_then(run)
     (run / "summary.json").unlink()
     RunFolder(run).write_state("running")
-    again = said(run_experiment.main, *RUNS[name])
+    again = said(run_experiment.main, *upgraded(RUNS[name]))
     assert "from step" in again
     assert (run / "summary.json").exists()
     if name != "asynchronous":
@@ -123,6 +132,6 @@ def test_an_interrupted_run_of_it_goes_on(name: str, record: dict[str, Any]) -> 
 @pytest.mark.parametrize("name", ["own", "own, virtual"])
 def test_a_users_own_files_run_as_they_did(name: str, record: dict[str, Any]) -> None:
     [before] = [run for run in runs() if str(run) in record["runs"][name]]
-    said(run_experiment.main, *RUNS[name], "results_dir=again", "problem.batched=false")  # as the changelog says
+    said(run_experiment.main, *upgraded(RUNS[name]), "results_dir=again", "problem.batched=false")  # as the changelog says
     [now] = Path("again").glob("runs/*/*/config.yaml")
     assert told_then(now.parent) == told_then(before)

@@ -12,7 +12,7 @@ from distsgd.runner.cluster import make
 from distsgd.runner.settings.config import conf_dir
 from distsgd.runner.settings.identity import identity
 
-TIMING = ("launcher=simulated", "problem=none", "cost=resnet50_v100")
+TIMING = ("launcher=simulated", "cluster=10gbe", "problem=none", "cost=resnet50_v100")
 CLUSTERS = sorted({path.stem for path in (conf_dir() / "cluster").glob("*.yaml")} - {"none"})
 
 

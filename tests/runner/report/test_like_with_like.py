@@ -153,8 +153,8 @@ def test_unequal_shards_have_a_column_and_do_not_compete(tmp_path, layout):
 
 def test_a_sweep_with_unequal_shards_is_refused(tmp_path):
     def plan(*words):
-        line = ["-m", "algorithm=dpsgd,local_sgd", "sampling=dirichlet", "nodes=2", "launcher=simulated", *words]
-        return planned_runs([*line, f"results_dir={tmp_path}"])
+        line = ["-m", "algorithm=dpsgd,local_sgd", "sampling=dirichlet", "nodes=2", "launcher=simulated"]
+        return planned_runs([*line, "cluster=10gbe", *words, f"results_dir={tmp_path}"])
 
     with refused("sampling", "dirichlet", mentions=["2 for dpsgd and 16 for local_sgd", "algorithm.worker=node"]):
         plan()
