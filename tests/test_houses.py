@@ -93,6 +93,7 @@ LOAD_TORCH = {
     "problems.modes",
     "problems.network",
     "problems.optimizer",
+    "problems.outputs",
     "problems.own_loss",
     "problems.pieces",
     "runs.shared_tensors",

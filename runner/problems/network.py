@@ -24,6 +24,7 @@ from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.problems import autograd_graph, hugging_face, modes
 from distsgd.runner.problems.frozen import has_short_weights, keep_short
 from distsgd.runner.problems.losses import IGNORED, WithExtraLoss, cross_entropy_in_float32
+from distsgd.runner.problems.outputs import Outputs, described, logits_of, tensors_in
 from distsgd.runner.problems.own_loss import OwnLoss
 from distsgd.runner.problems.problem import set_buffers
 from distsgd.runner.problems.randomness import kept_generators, seed_generators, states_of_generators
@@ -246,8 +247,7 @@ def _output(model: nn.Module, batch: Batch) -> object:
         return None
     finally:
         set_buffers(model, buffers)
-    logits = output[0] if isinstance(output, WithExtraLoss) else output
-    return repr(float(logits.detach().double().square().sum())), states_of_generators()
+    return repr(float(logits_of(output).detach().double().square().sum())), states_of_generators()
 
 
 def _own_loss(examples: Examples) -> OwnLoss | None:
@@ -360,20 +360,21 @@ def _checked_loss(model: nn.Module, examples: Examples, setting: Setting, datase
     """Return the loss of the training or the test samples, and whether the model adds terms to it."""
     (inputs, labels), mode = (examples.train, "training") if model.training else (examples.test, "evaluation")
     output = _forward(model, (inputs, labels), setting, "=".join(dataset), examples.is_standardised)
-    logits, extra = output if isinstance(output, WithExtraLoss) else (output, None)
-    own = _own_loss(examples)
+    outputs, extra = output if isinstance(output, WithExtraLoss) else (output, None)
+    logits, own = logits_of(outputs), _own_loss(examples)
     if own and labels.is_floating_point():  # only the loss knows which outputs it needs
         problem = f"returns a {type(logits).__name__} in {mode}"
-        require(isinstance(logits, Tensor), *setting, problem, "it must return one tensor, with a row for each sample")
+        require(isinstance(logits, Tensor), *setting, problem, "return a tensor, or a tuple or dict of them")
     else:
         _check_logits(logits, labels, examples, setting, dataset, mode)
+        if logits is not outputs:
+            _check_features(outputs, examples.classes, setting, mode, own is not None)
     _check_own_loss(model, logits, inputs, setting)
     if own:
         trained = [each for each in model.parameters() if each.requires_grad]
-        with refusing(
-            "problem.loss", own.name, f"fails on outputs {tuple(logits.shape)} and targets {tuple(labels.shape)}"
-        ):
-            loss = own(logits, labels, trained)
+        shapes = f"outputs {described(outputs)} and targets {tuple(labels.shape)}"
+        with refusing("problem.loss", own.name, f"fails on {shapes}"):
+            loss = own(outputs, labels, trained)
     else:
         scored = (labels.flatten() != IGNORED).nonzero()[-SCORED:, 0]
         some = logits.flatten(0, -2)[scored]
@@ -398,6 +399,16 @@ def _check_logits(
     if logits.shape[-1] < examples.classes:
         problem = f"has {logits.shape[-1]} outputs, but {'='.join(dataset)} has {examples.classes} classes"
         raise ConfigError(*setting, problem, remedy)
+
+
+def _check_features(outputs: Outputs, classes: int, setting: Setting, mode: str, has_own_loss: bool) -> None:
+    """Refuse several outputs if features would be taken for the logits, or a term of the loss would be left out."""
+    logits, problem = logits_of(outputs), f"returns a {type(outputs).__name__} of {described(outputs)} in {mode}"
+    remedy = f'return the logits of the {classes} classes first, or under the key "logits"'
+    require(logits.shape[-1] == classes, *setting, problem, remedy)
+    trained = [each for each in tensors_in(outputs) if each.requires_grad and each.shape in ((), logits.shape)]
+    problem += ", but the cross-entropy would leave out further logits, and terms of the loss"
+    require(has_own_loss or len(trained) < 2, *setting, problem, "add them up in a function: problem.loss=mine:loss")
 
 
 def _squashing(logits: Tensor, some: Tensor) -> str | None:

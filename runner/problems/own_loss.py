@@ -11,6 +11,7 @@ from torch import Tensor, nn
 from distsgd.core.conf.build import build, check_options, locate, parameters_of
 from distsgd.runner.errors import require
 from distsgd.runner.problems.losses import counted
+from distsgd.runner.problems.outputs import Outputs, as_leaves, described, logits_of, of_sample, tensors_in, widened
 from distsgd.runner.problems.users_errors import refusing
 
 KEY = "problem.loss"
@@ -47,11 +48,11 @@ class OwnLoss:
             other.call.to(device, dtype)
         return other
 
-    def __call__(self, outputs: Tensor, targets: Tensor, parameters: Sequence[Tensor]) -> Tensor:
+    def __call__(self, outputs: Outputs, targets: Tensor, parameters: Sequence[Tensor]) -> Tensor:
         """Return the mean loss of a batch, in at least float32."""
-        outputs = outputs.to(torch.promote_types(outputs.dtype, torch.float32))
+        outputs = widened(logits_of(outputs) if self.name.startswith("torch.") else outputs)
         if targets.is_floating_point():
-            targets = targets.to(outputs.dtype)
+            targets = targets.to(logits_of(outputs).dtype)
             if self.name.startswith("torch.") and outputs.shape == (*targets.shape, 1):  # these would broadcast
                 targets = targets[..., None]
         loss = self.call(outputs, targets, **({"parameters": [*parameters]} if self.takes_parameters else {}))
@@ -59,24 +60,29 @@ class OwnLoss:
         mean: Tensor = loss.mean()
         return mean
 
-    def check(self, outputs: Tensor, targets: Tensor, parameters: Sequence[Tensor]) -> None:
+    def check(self, outputs: Outputs, targets: Tensor, parameters: Sequence[Tensor]) -> None:
         """Refuse a loss that is no mean over samples. Its results would depend on how processes divide the batches."""
-        outputs, parameters = outputs.detach().requires_grad_(), [each.detach() for each in parameters]
-        shapes = f"outputs {tuple(outputs.shape)} and targets {tuple(targets.shape)}"
+        outputs, parameters = as_leaves(outputs), [each.detach() for each in parameters]
+        leaves = [each for each in tensors_in(outputs) if each.requires_grad]
+        shapes = f"outputs {described(outputs)} and targets {tuple(targets.shape)}"
         with torch.enable_grad(), refusing(KEY, self.name, f"fails on {shapes}"):
             whole = self(outputs, targets, parameters)
             problem, remedy = "has no gradient", "compute it from the outputs with torch, without detach or argmax"
             require(whole.requires_grad, KEY, self.name, problem, remedy)
-            samples = [(one, own) for one, own in zip(outputs.split(1), targets.split(1), strict=True) if size(own)]
+            samples = [(of_sample(outputs, at), own) for at, own in enumerate(targets.split(1)) if size(own)]
             parts = torch.stack([self(*each, parameters) * size(each[1]) for each in samples]).sum() / size(targets)
-            gradient, expected = (torch.autograd.grad(each, outputs)[0] for each in (whole, parts))
-        if not outputs.isfinite().all():  # the model's fault
+            gradient, expected = (_flat_gradient(each, leaves) for each in (whole, parts))
+        if not logits_of(outputs).isfinite().all():  # the model's fault
             return
         problem, remedy = "is NaN or infinite on the first batch, or its gradient is", "look for a log or a root of 0"
         require(whole.isfinite() and gradient.isfinite().all(), KEY, self.name, problem, remedy)
         is_mean = whole.isclose(parts, rtol=1e-3, atol=1e-5) and (gradient - expected).norm() <= 1e-2 * expected.norm()
         remedy = f"return each sample's own loss or their mean, not a sum, and see that {shapes} do not broadcast"
         require(is_mean, KEY, self.name, "gives a batch another loss than the mean of its samples' losses", remedy)
+
+
+def _flat_gradient(loss: Tensor, leaves: list[Tensor]) -> Tensor:
+    return torch.cat([each.flatten() for each in torch.autograd.grad(loss, leaves, materialize_grads=True)])
 
 
 def size(targets: Tensor) -> Tensor | int:

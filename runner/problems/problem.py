@@ -26,6 +26,7 @@ from distsgd.runner.problems.losses import (
     divisor,
     in_top5,
 )
+from distsgd.runner.problems.outputs import Outputs, logits_of
 from distsgd.runner.problems.own_loss import OwnLoss, size
 from distsgd.runner.problems.precision import compiles, set_arithmetic, speedups_on
 from distsgd.runner.problems.randomness import generator, seeded_torch
@@ -319,8 +320,8 @@ class Problem:
         self, batch: tuple[Tensor, Tensor], inputs: Tensor, targets: Tensor, parts: int, forward: Callable[..., Any]
     ) -> Tensor:
         output = self._logits(inputs, partial(forward, targets=targets) if self._takes_targets else forward)
-        logits, extra = output if isinstance(output, WithExtraLoss) else (output, None)
-        loss: Tensor = self._loss(logits, targets)
+        outputs, extra = output if isinstance(output, WithExtraLoss) else (output, None)
+        loss: Tensor = self._loss(outputs if self.own_loss else logits_of(outputs), targets)
         share = parts if targets.is_floating_point() else divisor(batch, targets, parts)
         if isinstance(share, Tensor) or share > 1:
             loss = loss / share
@@ -344,17 +345,21 @@ class Problem:
         """Add a batch to the `totals`, at the parameters' present values."""
         self._set_training(False)
         (images, labels), (correct, loss, samples, top5) = batch, totals.unbind()
-        logits = self._logits(images, self.model)
-        samples += (count := size(labels))
-        if self.own_loss is None:
-            loss += self._plain_loss(logits, labels, reduction="sum").double()
-        elif count:
-            loss += self._loss(logits, labels).double() * count
+        logits = logits_of(outputs := self._logits(images, self.model))
+        samples += size(labels)
+        loss += self._summed_loss(outputs, labels)
         if labels.is_floating_point():  # real targets have no accuracy
             top5 += math.nan
         else:
             correct += (logits.argmax(-1) == labels).sum()
             top5 += in_top5(logits, labels)
+
+    def _summed_loss(self, outputs: Outputs, labels: Tensor) -> Tensor:
+        """Return the loss that evaluations report, in float64."""
+        if self.own_loss is None:
+            return self._plain_loss(logits_of(outputs), labels, reduction="sum").double()
+        count = size(labels)
+        return self._loss(outputs, labels).double() * count if count else labels.new_zeros((), dtype=torch.float64)
 
     @torch.no_grad()
     def recalibrate(self, x: Tensor, batches: Iterable[tuple[Tensor, Tensor]]) -> None:

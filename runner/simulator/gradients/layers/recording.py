@@ -139,6 +139,7 @@ def record(model: nn.Module, inputs: Tensor, training: bool) -> Recording:
     with torch.enable_grad(), _Recorder(model, inputs) as recorder:
         logits = model(inputs)
     require(_state(model) == before, "the forward pass changes an attribute, or draws random numbers")
+    require(isinstance(logits, Tensor), "the model returns features beside its logits")
     require(recorder.values.get(logits) == len(recorder.steps) and logits.dim() == 2, "the output is not the logits")
     for layer in dropouts:
         del layer.forward
