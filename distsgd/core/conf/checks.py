@@ -32,11 +32,15 @@ def check_compression(compression: "Compression", algorithm: object, workers: in
         raise refusal(f"{method} sends nothing", "leave it out")
     if compression.skips_gradients and sends == {"gradients"}:
         raise refusal(f"does not compress gradients, and {method} sends nothing else", "leave it out")
+    if "parameters" in sends and not type(algorithm).__module__.startswith("distsgd."):
+        kinds = '"differences" for mix_compressed or compressed, "changes" for all_reduce with since, or "gradients"'
+        remedy = f'add a line such as sends = frozenset({{"differences"}}) to its class: {kinds} for mean_over'
+        raise refusal(f"{method} does not declare a kind of message that can be compressed", remedy)
     if "parameters" in sends:
         raise refusal(
             f"{method} sends parameters, so the compression error would never be corrected",
             "use a method that sends gradients (allreduce, sasgd), parameter changes (diloco, local_sgd, slowmo) or "
-            "differences between neighbours (choco), or set `sends` in your own class",
+            "differences between neighbours (choco)",
         )
     if not sends <= compression.suits:
         sent = " and ".join(KINDS[kind] for kind in sorted(sends))
