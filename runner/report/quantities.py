@@ -45,7 +45,7 @@ Y_AXES = (*QUANTITIES, *(key for key in METRICS if key not in QUANTITIES))
 
 def has_curve(y: str) -> bool:
     """Return whether evaluations record it, as they do a method's own values. Anything else has one value per run."""
-    is_score = y.startswith(("top1", "top5", "train_top1", "gradient_norm", "error", *LOSSES))
+    is_score = y.startswith(("top1", "top5", "train_top1", "batch_gradient_norm", "error", *LOSSES))
     return over_a_run(y)[0] == y and (is_score or y not in Y_AXES)
 
 

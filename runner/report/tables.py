@@ -41,7 +41,11 @@ BASIC = (
 """The columns that the CSV and the JSON of each comparison or grid have."""
 LISTED = (
     *("status", "group", "identity", *(key for key in frames.SETTINGS if key not in ("identity", "shards"))),
-    *("top1", "loss", *(score_key(kind, model) for kind in ("top1", "loss") for model in EVALUATED)),
+    *(
+        "top1",
+        "loss",
+        *(score_key(kind, model) for kind in ("top1", "loss") for model in ("mean", "workers", "centre")),
+    ),
     *("epoch_time_s", "updated", "reason"),
 )
 """The columns of each list of runs in CSV and JSON."""

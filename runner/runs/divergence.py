@@ -48,7 +48,7 @@ def as_scored(evaluations: Sequence[Mapping[str, Any]], diverged_at: int | None)
 def without_scores(values: Mapping[str, Any]) -> dict[str, Any]:
     """Set all scores to NaN. A diverged network always predicts class 0, and that accuracy would look like a result."""
     scores = {key for key, value in values.items() if key.startswith(SCORES) and value is not None}
-    scores |= {*LOST, "loss_centre", "train_loss", "distance_to_optimum", "gradient_norm"}
+    scores |= {*LOST, "loss_centre", "train_loss", "distance_to_optimum", "batch_gradient_norm", "full_gradient_norm"}
     return {key: math.nan if key in scores else value for key, value in values.items()}
 
 

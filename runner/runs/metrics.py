@@ -23,20 +23,29 @@ METRICS = {
     "top1_workers_mean": Metric("top-1, workers' mean (%)", "accuracy"),
     "top1_workers_std": Metric("top-1, std over workers (%)", "accuracy"),
     "top1_centre": Metric("top-1, centre (%)", "accuracy"),
+    "top1_worst_worker": Metric("top-1, worst worker (%)", "accuracy"),
+    "top1_personal": Metric("top-1, personal models (%)", "accuracy"),  # each test sample counts the same
+    "top1_personal_mean": Metric("top-1, clients' mean (%)", "accuracy"),  # each client does
+    "top1_personal_std": Metric("top-1, std over clients (%)", "accuracy"),
+    "top1_personal_worst": Metric("top-1, worst client (%)", "accuracy"),
     "top5": Metric("top-5 (%)", "accuracy"),  # of the run's evaluated model
     "top5_mean_model": Metric("top-5, mean model (%)", "accuracy"),
     "top5_workers_mean": Metric("top-5, workers' mean (%)", "accuracy"),
     "top5_centre": Metric("top-5, centre (%)", "accuracy"),
+    "top5_personal": Metric("top-5, personal models (%)", "accuracy"),
     "loss": Metric("loss", "number"),  # of the run's evaluated model
     "train_loss": Metric("training loss", "number"),  # of that model on training samples
     "train_top1": Metric("training top-1 (%)", "accuracy"),
-    "gradient_norm": Metric("gradient norm", "number"),  # of a worker's mini-batch gradient in the evaluated step
+    "full_gradient_norm": Metric("full gradient norm", "number"),  # at that model, on all training samples
+    "batch_gradient_norm": Metric("mini-batch gradient norm", "number"),  # a worker's own, in the evaluated step
     "distance_to_optimum": Metric("distance to the optimum", "number"),
     "perplexity": Metric("perplexity", "number"),
     "bits_per_byte": Metric("bits per byte", "number"),
     "loss_mean_model": Metric("loss, mean model", "number"),
     "loss_workers_mean": Metric("loss, workers' mean", "number"),
     "loss_centre": Metric("loss, centre", "number"),
+    "loss_worst_worker": Metric("loss, worst worker", "number"),
+    "loss_personal": Metric("loss, personal models", "number"),
     "consensus_distance": Metric("consensus distance", "number"),
     "consensus_distance_max": Metric("largest consensus distance", "number"),
     "epoch_time_s": Metric("epoch time (s)", "seconds"),
@@ -79,14 +88,23 @@ NOT_IN_ALL_RUNS = {
     "repeat their command without that setting, or with rerun=true",
     "train_top1": "it needs classes and evaluation.train_samples above 0, and earlier versions did not record it; "
     "repeat older runs with rerun=true",
-    "gradient_norm": "problem=none has no gradients, and earlier versions did not record it; "
+    "batch_gradient_norm": "problem=none has no gradients, and earlier versions did not record it; "
     "repeat older runs with rerun=true",
+    "full_gradient_norm": "a network needs evaluation.full_gradient=always or end; "
+    "repeat older runs of problem=quadratic with rerun=true",
+    **dict.fromkeys(
+        ("top1_worst_worker", "loss_worst_worker"), "earlier versions did not record it; repeat runs with rerun=true"
+    ),
+    **dict.fromkeys(("top1_personal", "top5_personal", "loss_personal"), "it needs evaluation.model=personal"),
     "top5": "top-5 needs images of more than 5 classes, and earlier versions did not record it; "
     "repeat older runs with rerun=true",
     "distance_to_optimum": "only problem=quadratic and problem=consensus have a known optimum; use loss for the others",
 }
 """Why a run may lack a value, and what to do."""
-LOSSES = ("loss", "train_loss", "perplexity", "bits_per_byte", "distance_to_optimum", "consensus_distance")
+LOSSES = (
+    *("loss", "train_loss", "perplexity", "bits_per_byte"),
+    *("distance_to_optimum", "consensus_distance", "full_gradient_norm"),
+)
 """The beginnings of the keys whose values fall as a run learns."""
 _HIGHER_IS_BETTER = (
     "top1",
@@ -101,13 +119,17 @@ _HIGHER_IS_BETTER = (
     "scaling",
 )
 _LOWER_IS_BETTER = (*LOSSES, "error", *TO_A_TARGET, "epoch_time_s", "training_time_s", "iteration_time_s", "bytes_sent")
+ENDINGS = {"score": 1, "accuracy": 1, "loss": -1, "error": -1}
+"""Whether more of a user's own value is better, by the last word of its name. scikit-learn names its metrics so."""
+NAME_A_DIRECTION = "end the name of your own value in _score or _accuracy if more is better, else in _loss or _error"
 SCORES = (
     *("top1_mean_model", "top1_workers_mean", "top1_workers_std", "top1_centre", "loss_mean_model"),
     *("consensus_distance", "consensus_distance_max", "loss_workers_mean"),
 )
 """Every evaluation records these. Methods with a central model also record `loss_centre`."""
 LATE = 0.05  # emulated gradients may exceed their time by this fraction without a warning
-EVALUATED = {"mean": "mean model", "workers": "workers' mean", "centre": "centre"}  # labels for `evaluated_model`
+EVALUATED = {"mean": "mean model", "workers": "workers' mean", "centre": "centre", "personal": "personal models"}
+"""The labels for `evaluated_model`."""
 HEADERS = {
     "gpus_per_node": "processes per node",
     "batch_size": "batch per process",
@@ -118,7 +140,9 @@ HEADERS = {
 
 def score_key(judged_by: str | None, evaluated_model: str | None) -> str:
     """Return the key under which summaries and evaluations store the top-1 or the loss of the evaluated model."""
-    of = {"centre": "centre", "workers": "workers_mean"}.get(evaluated_model or "", "mean_model")
+    of = {"centre": "centre", "workers": "workers_mean", "personal": "personal"}.get(
+        evaluated_model or "", "mean_model"
+    )
     return f"{judged_by or 'top1'}_{of}"
 
 
@@ -137,8 +161,19 @@ def direction_of(key: str) -> int:
 
     >>> [direction_of(key) for key in ("top5", "loss_centre", "steps_to_target", "top1_workers_std", "wait_share")]
     [1, -1, -1, 0, 0]
+    >>> [direction_of(key) for key in ("f1_score", "calibration_error_last5", "top1_error", "drift")]
+    [1, -1, -1, 0]
     """
+    if ending := ENDINGS.get(over_a_run(key)[0].rpartition("_")[2]):
+        return ending
     return 0 if key.endswith("_std") else key.startswith(_HIGHER_IS_BETTER) - key.startswith(_LOWER_IS_BETTER)
+
+
+def with_todays_names(values: dict[str, Any]) -> dict[str, Any]:
+    """Rename the `gradient_norm` of a stored summary or evaluation, which is that of the workers' mini-batches."""
+    if "gradient_norm" in values:
+        values.setdefault("batch_gradient_norm", values.pop("gradient_norm"))
+    return values
 
 
 def why_missing(key: str) -> str | None:

@@ -1,4 +1,4 @@
-"""The values that a method records with `worker.record`. Evaluations and summaries hold them beside the scores."""
+"""A user's values, from `worker.record` or `evaluation.scores`. Evaluations and summaries hold them beside ours."""
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
@@ -17,22 +17,22 @@ TAKEN = frozenset(
     gpus_per_node gradient_backend group identity inapplicable judged_by late_s launcher lr method model nodes
     optimizer own_loss precision problem provenance recorded run runs samples sampling scale schedule seed
     seeds settings shards shared_settings staleness status step time time_as_for time_per_iteration time_s
-    time_split topology trial tuned tuned_lr variant workers
+    time_split topology trial tuned tuned_lr variant workers gradient_norm
     """.split()  # noqa: SIM905  a list would take a line for each name
 ).union(METRICS, PROVENANCE)
 """The names that evaluations, summaries, tables and figures use themselves."""
 
 
 @cache
-def check_name(name: str) -> None:
+def check_name(name: str, source: str = "worker.record") -> None:
     """Refuse a name that tables could not tell from one of their own."""
     if name in TAKEN or over_a_run(name)[0] != name:
         raise RunFailedError(
-            f"worker.record({name}=...): tables use that name, or its ending, for something else; "
+            f"{source}: tables use the name {name}, or its ending, for something else; "
             f"choose another, such as my_{over_a_run(name)[0]}"
         )
     if not name.isidentifier():
-        raise RunFailedError(f"worker.record: {name!r} is not a name; use letters, digits and _, as in layer_1")
+        raise RunFailedError(f"{source}: {name!r} is not a name; use letters, digits and _, as in layer_1")
 
 
 def averaged(members: Iterable[Mapping[str, Any]]) -> Row:

@@ -20,7 +20,7 @@ from distsgd.runner.runs.differences import settings_in_file
 from distsgd.runner.runs.divergence import blown_up_since, diverged_since, has_diverged, without_scores
 from distsgd.runner.runs.files import Row, json_or_problem, write_json
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.runs.metrics import METRICS, has_accuracy, has_optimum, score_key
+from distsgd.runner.runs.metrics import METRICS, has_accuracy, has_optimum, score_key, with_todays_names
 from distsgd.runner.runs.order import as_meant, is_number, shorten
 from distsgd.runner.runs.throughput import rates_of
 from distsgd.runner.settings.identity import PROVENANCE, identity, method, named_today
@@ -133,7 +133,7 @@ class Run:
     def _results(self, summary: Row) -> Row:
         """Add the scores of the evaluated model, and the keys that older summaries lack."""
         values: Row = {"problem": "none" if self.timing_only else "supervised"} | rates_of(summary) | summary
-        values |= own_values.with_nans(summary)
+        values = with_todays_names(values) | own_values.with_nans(summary)
         typed = re.search(r"problem\.(?:dtype|autocast)=(float64|bfloat16)", summary.get("settings") or "")
         values.setdefault("precision", typed[1] if typed else "float32")
         if values.get("data") == "digits" and values.get("dataset"):  # the option that a user's dataset has replaced
@@ -198,7 +198,7 @@ def read_evaluations(run: Run, *, from_start: bool = False) -> tuple[list[Row], 
     by_epoch, skipped = {}, []
     for number, line in enumerate(lines, 1):
         if row := _parse_evaluation(line):
-            by_epoch[row["epoch"]] = row
+            by_epoch[row["epoch"]] = with_todays_names(row)
         elif line.strip():
             skipped.append(number)
     rows = [by_epoch[epoch] for epoch in sorted(by_epoch)]

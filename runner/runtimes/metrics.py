@@ -14,7 +14,7 @@ from distsgd.runner.errors import RunFailedError
 from distsgd.runner.runs.own_values import check_name
 
 Values = Mapping[str, float | Tensor]  # a tensor stays on its device until an evaluation reads it
-GRADIENT_NORM = "gradient_norm"
+GRADIENT_NORM = "batch_gradient_norm"
 
 
 def checked(values: Mapping[str, Any]) -> Values:

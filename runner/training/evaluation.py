@@ -215,14 +215,15 @@ def folded(tables: Tensor, per_worker: int, there: Sequence[int] | None = None) 
     if own_samples.any():
         top1, top5 = own_correct / own_samples, rest[..., 0].reshape(len(tables), -1, per_worker)[:, counted].sum(2)
         deviations = torch.stack([each.std(correction=0) for each in top1])  # all at once would round differently
-        columns += [top1.mean(1), deviations, (own_loss / own_samples).mean(1), (top5 / own_samples).mean(1)]
+        loss = own_loss / own_samples
+        columns += [top1.mean(1), deviations, loss.mean(1), (top5 / own_samples).mean(1), top1.amin(1), loss.amax(1)]
     parts = torch.stack(columns, 1), table[..., 4:7].sum(1), centre.sum(1), rest.sum(1)
     return [_named(*each) for each in zip(*(part.tolist() for part in parts), strict=True)]
 
 
 def _named(of_workers: list[float], of_mean: list[float], centre: list[float], rest: list[float]) -> Row:
     distance, largest, bytes_sent, *own = of_workers
-    top1, deviation, loss, own_top5 = own or (None, None, None, None)
+    top1, deviation, loss, own_top5, worst_top1, worst_loss = own or [None] * 6
     correct, mean_loss, samples = of_mean
     centre_correct, centre_loss, centre_samples = centre
     _, mean_top5, centre_top5, train_correct, train_loss, train_samples = rest
@@ -233,6 +234,8 @@ def _named(of_workers: list[float], of_mean: list[float], centre: list[float], r
         "top1_centre": None,
         "loss_mean_model": finite(mean_loss / samples),
         "loss_workers_mean": loss and finite(loss),
+        "top1_worst_worker": worst_top1,
+        "loss_worst_worker": worst_loss and finite(worst_loss),
         "consensus_distance": finite(distance),
         "consensus_distance_max": finite(largest),
         "bytes_sent": round(bytes_sent),

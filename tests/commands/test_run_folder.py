@@ -12,7 +12,10 @@ pytestmark = pytest.mark.multiproc
 EPOCHS = 3  # of the sweep in conftest.py
 D = 64 * 16 + 16 + 16 * 10 + 10  # parameters of its network
 # A run for the time only has none of these.
-TRAINED_KEYS = {"train_loss", "train_top1", "gradient_norm", "top5_mean_model", "top5_workers_mean"}
+TRAINED_KEYS = {
+    *("train_loss", "train_top1", "batch_gradient_norm", "top5_mean_model", "top5_workers_mean"),
+    *("top1_worst_worker", "loss_worst_worker"),
+}
 SUMMARY_KEYS = {
     *TRAINED_KEYS,
     *("cluster", "cost", "failures", "time_as_for"),  # null on real processes
@@ -141,7 +144,7 @@ def test_rows(run: Path) -> None:
 
 def test_evaluations_do_not_charge_the_clock(run: Path) -> None:
     start, *evaluations = rows(run / "evaluations.jsonl")
-    assert (set(start), start["step"], start["time_s"]) == (EVALUATION_KEYS - {"gradient_norm"}, 0, 0)
+    assert (set(start), start["step"], start["time_s"]) == (EVALUATION_KEYS - {"batch_gradient_norm"}, 0, 0)
     assert all(set(row) == EVALUATION_KEYS for row in evaluations)
     assert [row["epoch"] for row in evaluations] == [2, 3]  # every second epoch, and the last
     assert all(row["clock"] == "wall" for row in evaluations)

@@ -64,7 +64,7 @@ def test_the_folder_is_that_of_a_real_run(tmp_path: Path, here: Here) -> None:
     assert summary["time_as_for"] is None  # the trained model is also the timed one
     assert 0.5 < summary["top1_mean_model"] <= 1
     recorded, (start, *evaluations) = rows(run / "rank-00000.jsonl"), rows(run / "evaluations.jsonl")
-    assert (set(start), start["step"], start["time_s"]) == (EVALUATION_KEYS - {"gradient_norm"}, 0, 0)
+    assert (set(start), start["step"], start["time_s"]) == (EVALUATION_KEYS - {"batch_gradient_norm"}, 0, 0)
     assert all(set(row) == ROW_KEYS and row["clock"] == "virtual" for row in recorded)
     assert all(set(row) == EVALUATION_KEYS and row["clock"] == "virtual" for row in evaluations)
     assert [row["epoch"] for row in evaluations] == [2, 3]

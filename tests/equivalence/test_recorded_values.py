@@ -42,7 +42,7 @@ def test_an_evaluation_has_the_latest_values_and_the_norm_of_its_step(tmp_path):
     assert column(rows, "counter") == [None, 6, 12, 18, 19]
     assert column(rows, "drift")[:2] == [None, None]
     assert rows[2]["drift"] != rows[3]["drift"] == rows[4]["drift"] == summary["drift"]
-    assert column(rows[1:], "gradient_norm") == pytest.approx(column(rows[1:], "length"), rel=1e-12)
+    assert column(rows[1:], "batch_gradient_norm") == pytest.approx(column(rows[1:], "length"), rel=1e-12)
     assert summary["recorded"] == "counter,drift,length"
 
 
@@ -92,7 +92,7 @@ def test_asynchronous_workers_and_servers_record(tmp_path):
         assert column(rows, "step") == [0, 6, 12, 18, 19]
         assert (rows[0]["top1_centre"], rows[0]["bytes_sent"]) == (rows[0]["top1_mean_model"], 0)
         assert (rows[-1]["own_rank"], rows[-1]["of_server"]) == (0.5, 7)
-        assert rows[-1]["gradient_norm"] > 0
+        assert rows[-1]["batch_gradient_norm"] > 0
 
 
 @pytest.mark.parametrize(
@@ -150,7 +150,7 @@ def test_tables_show_recorded_values(runs):
     assert sgp == [None, None, None, runs[-1].summary["train_top1"]]
 
 
-@pytest.mark.parametrize(("y", "first"), [("drift", 12), ("gradient_norm", 6), ("train_top1", 0), ("loss", 0)])
+@pytest.mark.parametrize(("y", "first"), [("drift", 12), ("batch_gradient_norm", 6), ("train_top1", 0), ("loss", 0)])
 def test_a_curve_begins_with_its_first_value(runs, y, first):
     figure, _, _ = figures.draw(runs[:1], x="step", y=y, by=None)
     [line] = figure.axes[0].lines
@@ -159,7 +159,7 @@ def test_a_curve_begins_with_its_first_value(runs, y, first):
 
 
 def test_the_csv_has_recorded_values_and_a_misspelt_one_is_refused(runs):
-    assert {"drift", "train_top1", "gradient_norm"} <= {*curves.csv_of(runs)[0].splitlines()[0].split(",")}
+    assert {"drift", "train_top1", "batch_gradient_norm"} <= {*curves.csv_of(runs)[0].splitlines()[0].split(",")}
     with pytest.raises(ConfigError, match="drift"):
         figures.draw(runs, x=None, y="drifts", by=None)
 

@@ -19,7 +19,8 @@ def numbers(run):
     import continued  # only pytest has its folder on the path, and make_archives.py imports this file too
 
     *rows, evaluations = continued.numbers(run)
-    new, evaluations = ("train_", "top5_", "gradient_norm"), [row for row in evaluations if row["step"]]
+    new = "train_", "top5_", "gradient_norm", "batch_gradient_norm", "full_gradient_norm", "top1_worst", "loss_worst"
+    evaluations = [row for row in evaluations if row["step"]]
     return [*rows, [{key: value for key, value in row.items() if not key.startswith(new)} for row in evaluations]]
 
 

@@ -168,6 +168,8 @@ def test_every_workers_own_model_is_scored_with_its_own_buffers(case, request):
     for row in reports[0]["rows"].values():
         assert row["top1_workers_mean"] == pytest.approx(float(top1.mean()), rel=1e-12)
         assert row["top1_workers_std"] == pytest.approx(float(top1.std(correction=0)), rel=1e-12, abs=1e-12)
+        assert row["top1_worst_worker"] == pytest.approx(float(top1.min()), rel=1e-12)
+        assert row["loss_worst_worker"] == pytest.approx(max(loss for _, loss in scores), rel=1e-6)
         assert row["loss_workers_mean"] == pytest.approx(sum(loss for _, loss in scores) / 3, rel=1e-6)
         assert row["top1_centre"] is None
 

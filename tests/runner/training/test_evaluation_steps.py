@@ -70,6 +70,7 @@ def test_own_models_may_be_scored_at_the_end_alone(launcher: str) -> None:
     common = (*METHODS["sgp"], f"launcher={launcher}", "evaluation.every=0.5")
     always, end = evaluations(*common), evaluations(*common, "evaluation.own=end")
     scores = ("top1_workers_mean", "top1_workers_std", "loss_workers_mean", "top5_workers_mean")
+    scores += "top1_worst_worker", "loss_worst_worker"
     timed = () if launcher == "simulated" else ("time_s",)
     assert without(always[-1], *timed) == without(end[-1], *timed)
     assert [without(row, *scores, *timed) for row in always] == [without(row, *scores, *timed) for row in end]
