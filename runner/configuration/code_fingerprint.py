@@ -34,6 +34,7 @@ IN_EVERY_RUN = (
     "distsgd.runner.problems.losses",
     "distsgd.runner.problems.quadratics",
 )
+OF_WORKERS = ("algorithm", "compression", "optimizer", "schedule")  # the parts that each worker builds for itself
 BY_NAME = re.compile(rb"import_module|__import__")
 LIBRARIES = {"torch", "torchvision", "torchaudio", "torchgen", "functorch", "triton", "numpy", "scipy", "PIL"}
 """These are never the user's code, even when they are imported from the source tree in which they were built."""
@@ -75,6 +76,13 @@ def sources_of(config: Config, group: str) -> dict[str, Source]:
     full = [*map(names.full, targets([config[group]]))]
     named = [module for target in full if not _is_built_in(module := target.rpartition(".")[0])]
     return _reached([name for module in named for name in _with_parents(module)], named, config)
+
+
+def modules_of_workers(config: Config) -> list[str]:
+    """Return the names of the user's Python files that a worker's own parts may import."""
+    groups = [group for group in OF_WORKERS if config.code and config.get(group)]
+    found = {name: source for group in groups for name, source in sources_of(config, group).items()}
+    return sorted(name for name, source in found.items() if is_own(name) and source.path.suffix == ".py")
 
 
 def _reached(waiting: list[str], followed: Container[str], config: Config) -> dict[str, Source]:

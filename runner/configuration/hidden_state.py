@@ -56,8 +56,12 @@ def state_in(roots: Mapping[str, object], saved: Iterable[object] = ()) -> Found
 
 def changed(before: Found, after: Found) -> str | None:
     """Return the path of a value that differs, or that might."""
-    differing = (path for path in before | after if before.get(path) != after.get(path) or after[path] is UNREADABLE)
-    return next(differing, None)
+    return next(changes(before, after), None)
+
+
+def changes(before: Found, after: Found) -> Iterator[str]:
+    """Yield the paths of all values that differ, or that might."""
+    return (path for path in before | after if before.get(path) != after.get(path) or after[path] is UNREADABLE)
 
 
 def _is_record(value: object) -> bool:

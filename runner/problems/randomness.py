@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     import torch
     from torch import Tensor
 
+type Generators = tuple[Any, ...]
+"""The states of the global generators of Python, NumPy and torch on the CPU. A checkpoint can hold them."""
 _GLOBAL_GENERATOR = threading.RLock()  # all threads of a process share torch's generator
 
 
@@ -58,6 +60,31 @@ def kept_generators() -> Iterator[None]:
             np.random.set_state(numpy_state)
 
 
+def get_generators() -> Generators:
+    import numpy as np
+    import torch
+
+    kind, key, *rest = cast("tuple[Any, ...]", np.random.get_state())
+    return random.getstate(), (kind, key.tolist(), *rest), torch.get_rng_state()
+
+
+def set_generators(states: Generators) -> None:
+    import numpy as np
+    import torch
+
+    of_python, of_numpy, of_torch = states
+    random.setstate(of_python)
+    np.random.set_state(of_numpy)
+    torch.set_rng_state(of_torch.cpu())
+
+
+def seeded_generators(seed: int, purpose: str, *keys: int) -> Generators:
+    """Return the states that `seed_generators` would set."""
+    with kept_generators():
+        _seed_on_cpu(stream_seed(seed, purpose, *keys))
+        return get_generators()
+
+
 def states_of_generators() -> object:
     """Return a value that changes whenever something draws from a global generator."""
     import numpy as np
@@ -94,28 +121,21 @@ class ProcessGenerators:
 
     def __init__(self, seed: int) -> None:
         self.seed = seed
-        self.states: dict[int, tuple[Any, ...]] = {}  # by rank. A checkpoint can hold them
+        self.states: dict[int, Generators] = {}  # by rank
         self.is_needed: dict[str, bool] = {}  # by part
 
     @contextlib.contextmanager
     def of(self, rank: int, part: str) -> Iterator[None]:
-        import numpy as np
-        import torch
-
         with _GLOBAL_GENERATOR, kept_generators():
             if rank in self.states:
-                of_python, (kind, key, place, has_normal, normal), of_torch = self.states[rank]
-                random.setstate(of_python)
-                np.random.set_state((kind, np.array(key, np.uint32), place, has_normal, normal))
-                torch.set_rng_state(of_torch.cpu())
+                set_generators(self.states[rank])
             else:
                 _seed_on_cpu(stream_seed(self.seed, "global generators", rank))
             before = None if self.is_needed.get(part) else states_of_generators()
             yield
             self.is_needed[part] = before is None or before != states_of_generators()
             if self.is_needed[part]:
-                kind, key, *rest = cast("tuple[Any, ...]", np.random.get_state())
-                self.states[rank] = random.getstate(), (kind, key.tolist(), *rest), torch.get_rng_state()
+                self.states[rank] = get_generators()
 
 
 def uniform(seed: int, purpose: str, key: int | Tensor, *keys: int | Tensor) -> Tensor:

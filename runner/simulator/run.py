@@ -144,9 +144,11 @@ class Simulator:
                     task.check_shared = check_shared
                 _train_tasks(stack, tasks, attempt.cached)
         except SharedStateError as error:
-            how = "alone" if stack[1:] else "in one thread"
-            print(f"distsgd: your code changes {error}, so this run starts again {how}")
-            return [Attempt([_anew(run, not stack[1:]) for run in each]) for each in _unfinished(stack)]
+            alone = [Attempt([*map(_anew, each)]) for each in _unfinished(stack)]
+            if not stack[1:]:
+                return _with_events([run for each in alone for run in each.runs], f"your code changes {error}")
+            print(f"distsgd: your code changes {error}, so this run starts again alone")
+            return alone
         except Exception as error:
             if not (isinstance(error, DifferentRunsError) or (reason := select.why_not_stacked(error, config))):
                 raise
@@ -194,11 +196,10 @@ def _unfinished(stack: list[list[Run]]) -> list[list[Run]]:
     return [left for runs in stack if (left := [run for run in runs if RunFolder(run[1]).summary() is None])]
 
 
-def _anew(run: Run, has_one_thread: bool) -> Run:
+def _anew(run: Run) -> Run:
     """Drop the checkpoints of a run, because others may have changed its numbers."""
-    config, folder = run
-    shutil.rmtree(folder / "checkpoints", ignore_errors=True)
-    return (config | {"launcher": {**config.launcher, "threads": 1}}, folder) if has_one_thread else run
+    shutil.rmtree(run[1] / "checkpoints", ignore_errors=True)
+    return run
 
 
 def _with_events(runs: Sequence[Run], reason: str) -> list[Attempt]:

@@ -11,6 +11,7 @@ from rank_pool import run_processes
 from refusals import refused
 from test_stacked import close_to, make
 
+from distsgd.runner.errors import RunFailedError
 from distsgd.runner.problems.network import make_network
 from distsgd.runner.problems.problem import Problem
 from distsgd.runner.problems.randomness import seed_generators
@@ -28,6 +29,10 @@ SMALL = f"{BASE} {SIMULATED} model.hidden=[4]"
 
 def net(how):
     return f"model=users_python:Net +model.how={how}"
+
+
+def remembering(place):
+    return f"algorithm=users_python:Remembering algorithm.place={place}"
 
 
 CORRECTED = {  # the corrections of a simulation
@@ -51,6 +56,8 @@ CORRECTED = {  # the corrections of a simulation
 
 
 def train_process(config, folder):
+    users_python.forget()
+    sys.modules.pop("users_helper", None)
     seed_generators(config.seed, "global generators", torch.distributed.get_rank())  # as the launcher does
     train(config, folder, torch.device("cpu"))
 
@@ -63,12 +70,44 @@ def losses(evaluations):
 @pytest.mark.slow_after_first
 @pytest.mark.parametrize("words", CORRECTED)
 def test_both_engines_give_the_results_of_real_processes_on_any_threads(words, tmp_path):
-    line, real = f"{GOSSIP} {words}", RunFolder(tmp_path / "real")
-    real.log_folder.mkdir(parents=True)
+    assert_as_on_real_processes(f"{GOSSIP} {words}", tmp_path)
+
+
+OUTSIDE = [  # these keep state outside `s`
+    *(remembering(place) for place in ("global", "class", "cache", "default", "helper", "draws")),
+    "algorithm=dpsgd topology=ring optimizer=users_python:CountingInClass optimizer.lr=0.1",
+    "algorithm=dpsgd topology=ring schedule=users_python:counting_schedule",
+    "algorithm=allreduce compression=users_python:Smoothing",
+]
+
+
+@pytest.mark.multiproc
+@pytest.mark.slow_after_first
+@pytest.mark.parametrize("words", OUTSIDE)
+def test_each_worker_has_its_own_globals(words, tmp_path):
+    assert_as_on_real_processes(f"{BASE} model.hidden=[4] {words}", tmp_path)
+
+
+@pytest.mark.parametrize("is_batched", ["auto", "false"])
+def test_a_global_that_the_method_shares_with_the_loss_fails_the_simulation(is_batched, tmp_path):
+    users_python.forget()
+    with pytest.raises(RunFailedError, match=r"GLOBAL\['heat'\].*launcher=local"):
+        make(tmp_path, [f"{SMALL} algorithm=users_python:Heating problem.loss=users_python:heated"], is_batched)
+
+
+def on_real_processes(line, folder):
+    real = RunFolder(folder)
+    real.log_folder.mkdir(parents=True, exist_ok=True)
     run_processes(train_process, 3, configure(*line.split(), "launcher=local"), real.path)
-    expected = [*map(close_to, losses(read_rows(real.evaluations_file)))]
+    return losses(read_rows(real.evaluations_file))
+
+
+def assert_as_on_real_processes(line, tmp_path):
+    expected = [*map(close_to, on_real_processes(line, tmp_path / "real"))]
     for threads, is_batched in [(1, "auto"), (4, "auto"), (4, "false")]:
         folder = tmp_path / f"{threads} {is_batched}"
+        users_python.forget()
+        sys.modules.pop("users_helper", None)
         [(_, evaluations, _)] = make(folder, [f"{line} {SIMULATED} launcher.threads={threads}"], is_batched)
         assert losses(evaluations) == expected
 
@@ -173,7 +212,7 @@ OPTIMIZER = f"{SMALL} algorithm=dpsgd topology=ring optimizer=users_python:Count
 @pytest.mark.parametrize(
     ("line", "has_checkpoint"),
     [
-        *((f"{SMALL} algorithm=users_python:Remembering algorithm.place={place}", False) for place in PLACES),
+        *((f"{SMALL} {remembering(place)}", False) for place in PLACES),
         (f"{SMALL} algorithm=users_python:Remembering", True),
         (OPTIMIZER, False),
         (f"{OPTIMIZER} +optimizer.counts=false", True),

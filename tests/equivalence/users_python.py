@@ -12,6 +12,7 @@ from torch import nn
 from torch.nn.utils import parametrizations, prune
 
 from distsgd import InMemory, Stepwise
+from distsgd.algorithms.compression.encoding import Compression
 
 GLOBAL = {}
 SHARED, ACTIVATION = nn.LayerNorm(8), nn.Tanh()
@@ -165,6 +166,11 @@ def singleton():
     return [0]
 
 
+def tally(kept=[]):  # noqa: B006
+    kept.append(None)
+    return len(kept)
+
+
 def closed_counter():
     count = 0
 
@@ -206,6 +212,15 @@ class Remembering(Stepwise):
                 return next(self.counter)
             case "generator":
                 return self.generator.random()
+            case "draws":
+                return random.random() + np.random.rand() + torch.rand(())
+            case "default":
+                return tally()
+            case "helper":
+                from users_helper import totals
+
+                totals["sum"] = totals["sum"] + s.x.square().mean()
+                return totals["sum"]
         kept = {"global": GLOBAL.setdefault("steps", [0]), "class": self.of_class, "cache": singleton()}[self.place]
         kept[0] += 1
         return kept[0]
@@ -227,6 +242,45 @@ class Counting(torch.optim.SGD):
         super().step()
 
 
+class CountingInClass(torch.optim.SGD):
+    steps = 0
+
+    def __init__(self, parameters, lr, **_):
+        super().__init__(parameters, lr)
+
+    def step(self):
+        type(self).steps += 1
+        self.param_groups[0]["params"][0].grad /= self.steps
+        super().step()
+
+
+class Smoothing(Compression):
+    """It keeps its last vector in an attribute."""
+
+    feedback, last = False, 0.0
+
+    async def mean(self, worker, x, group, memory):
+        self.last = (self.last + x) / 2
+        return await worker.all_reduce(self.last.tanh(), group)
+
+
+@dataclass
+class Heating(Stepwise):
+    """It sets a global that `heated` reads."""
+
+    async def step(self, worker, s):
+        s.x, s.k = worker.descend(s.x, await worker.gradient(s.x)), s.k + 1
+        GLOBAL["heat"] = s.k
+
+
+def heated(outputs, targets):
+    return nn.functional.cross_entropy(outputs / GLOBAL.get("heat", 1), targets)
+
+
+def counting_schedule(span, **_):
+    return lambda step: 1 / tally()
+
+
 class Decaying:
     def __init__(self, span, **_):
         self.factor = 1.0
@@ -240,3 +294,5 @@ def forget():
     """Leave this module as a new process finds it."""
     GLOBAL.clear()
     GLOBAL["steps"], Remembering.of_class[0], singleton()[0] = [0], 0, 0
+    CountingInClass.steps = 0
+    tally.__defaults__[0].clear()

@@ -22,7 +22,6 @@ Node = dict[str, Any]
 """The settings of a group. The keys depend on the class or function that `_target_` names."""
 _SCALARS = {int: "a whole number", float: "a number", bool: "true or false", str: "a name", type(None): "null"}
 _LISTS = (list, tuple, Sequence)
-_import_once = lru_cache(maxsize=1024)(resolve_name)  # not for a user's modules, which may be unloaded
 
 
 def nearest(name: str, known: Iterable[str]) -> str:
@@ -49,7 +48,7 @@ def locate(target: object, key: str) -> Callable[..., Any]:
         raise ConfigError(key, target, "must name what to call, as package.module.name")
     try:
         name = names.full(target)
-        found: Callable[..., Any] = (_import_once if name.startswith(f"{names.PACKAGE}.") else names.load)(name)
+        found: Callable[..., Any] = (resolve_name if name.startswith(f"{names.PACKAGE}.") else names.load)(name)
     except (ImportError, AttributeError, ValueError) as error:
         remedy = "put its module on PYTHONPATH or start from its folder"
         if isinstance(error, AttributeError) and isinstance(error.obj, types.ModuleType) and error.name:

@@ -16,6 +16,7 @@ from distsgd.algorithms.worker import Vector
 from distsgd.runner.errors import DeadlockError
 
 T = TypeVar("T")
+type Inside = Callable[[], contextlib.AbstractContextManager[None]]
 
 
 class Pending(Generic[T]):
@@ -58,9 +59,8 @@ class Task:
     """Drives an algorithm's `run` on one worker and calls `yielded` with each iterate.
 
     If `run` only wraps a coroutine, pass that as `awaited`, so that it is closed even if it never starts.
+    `inside` enters the worker's process, if it has its own.
     """
-
-    __slots__ = ("_awaited", "_is_due", "_run", "_step", "_yielded", "engine", "name", "paused_s", "waits_for")
 
     def __init__(
         self,
@@ -69,8 +69,9 @@ class Task:
         run: AsyncGenerator[Vector],
         yielded: Callable[[Vector], None],
         awaited: Coroutine[Any, Any, None] | None = None,
+        inside: Inside | None = None,
     ) -> None:
-        self.engine, self.name, self._awaited = engine, name, awaited
+        self.engine, self.name, self._awaited, self._inside = engine, name, awaited, inside
         self._run, self._yielded = run, yielded
         self._step: Generator[Any, None, Vector] | None = None  # begun late, since Python warns of one that never ran
         self.waits_for: Pending[Any] | None = None
@@ -84,7 +85,11 @@ class Task:
             return
         while True:
             try:
-                pending = self._begun().send(None)
+                if self._inside is None:
+                    pending = self._begun().send(None)
+                else:
+                    with self._inside():
+                        pending = self._begun().send(None)
             except StopIteration as stop:
                 self._yielded(stop.value)
                 self._step = None

@@ -20,7 +20,7 @@ from distsgd.core.torch_shortcuts import bytes_under
 from distsgd.runner.configuration.code_fingerprint import is_own
 
 PLAIN = type(None), int, float, complex, str, bytes, bytearray, range, np.generic, torch.dtype
-STATELESS = weakref.ref, functools._lru_cache_wrapper, logging.Logger, io.IOBase, CodeType
+STATELESS = weakref.ref, logging.Logger, io.IOBase, CodeType
 IS_WRITTEN_IN_C = 1 << 8  # in a type's `__flags__`
 Value = tuple[Tensor, int, tuple[int, ...]]  # the bytes under a tensor, its offset and its strides
 
@@ -92,6 +92,8 @@ def _parts(x: Any) -> list[Any]:
             return [*x.items(), object.__getstate__(x)]
         case list() | tuple() | deque():
             return [*x, object.__getstate__(x)]
+        case functools._lru_cache_wrapper():
+            return gc.get_referents(x) if _is_users(x.__module__) else []
         case ModuleType():
             return _attributes(x) if _is_users(x.__name__) else []
         case type():

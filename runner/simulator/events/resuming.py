@@ -10,7 +10,6 @@ that branches on a gradient's value, the run starts again.
 
 from __future__ import annotations
 
-import random
 import shutil
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -18,7 +17,6 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-import numpy as np
 import torch
 from torch import Tensor
 from torch.utils._pytree import tree_map_only
@@ -26,12 +24,15 @@ from torch.utils._pytree import tree_map_only
 from distsgd.algorithms.worker import Vector
 from distsgd.core.member import Buffers
 from distsgd.core.torch_shortcuts import keep_shared
+from distsgd.runner.machine.shortage import lacks_memory
+from distsgd.runner.problems.randomness import get_generators, set_generators
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.stopping import Progress
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.simulator.evaluate import Evaluator
 from distsgd.runner.simulator.events.evaluations import EvaluatedRun
 from distsgd.runner.simulator.events.heap import Heap, heap_of
+from distsgd.runner.simulator.events.processes import Modules
 from distsgd.runner.simulator.gradients.replicas import Replicas
 from distsgd.runner.simulator.gradients.sources import Gradients, Source, Work
 from distsgd.runner.simulator.task import Task
@@ -161,7 +162,7 @@ class Checkpoints:
         try:
             yield
         except Exception as error:
-            if self.saved is None or isinstance(error, ReplayError | OSError | MemoryError | torch.OutOfMemoryError):
+            if self.saved is None or isinstance(error, ReplayError | OSError) or lacks_memory(error):
                 raise
             raise ReplayError(f"{type(error).__name__}: {error}") from error  # a true error will come again
         if self.saved is not None:
@@ -186,7 +187,8 @@ class Checkpoints:
         requests = [(number, each.arguments) for number, each in self.source.open.items()]
         constant = Config, Task, type(self.simulation.task.clients_at), Evaluator
         saved_apart = Checkpoints, Source, GradientRequest, Replicas, Recorder
-        return heap_of((self.run, requests, self.source.computed), without=constant + saved_apart)
+        modules = [each.imported_later() for each in self.simulation.processes.by_rank.values()]
+        return heap_of((self.run, requests, self.source.computed, modules), (*constant, *saved_apart, Modules))
 
     def _save(self) -> None:
         heap = self._heap()
@@ -225,15 +227,11 @@ class Checkpoints:
 
 def _generators(device: torch.device) -> list[Any]:
     """Return the states of the global generators, which a user's code may draw from."""
-    of_numpy = tree_map_only(np.ndarray, np.ndarray.tolist, np.random.get_state(legacy=False))
-    of_gpu = torch.cuda.get_rng_state(device) if device.type == "cuda" else None
-    return [random.getstate(), of_numpy, torch.get_rng_state(), of_gpu]
+    return [*get_generators(), torch.cuda.get_rng_state(device) if device.type == "cuda" else None]
 
 
 def _set_generators(states: list[Any], device: torch.device) -> None:
-    of_python, of_numpy, of_torch, of_gpu = states
-    random.setstate(of_python)
-    np.random.set_state(of_numpy)
-    torch.set_rng_state(of_torch)
+    *on_cpu, of_gpu = states
+    set_generators(tuple(on_cpu))
     if of_gpu is not None and device.type == "cuda":
         torch.cuda.set_rng_state(of_gpu, device)

@@ -5,6 +5,7 @@ from functools import partial
 from pathlib import Path
 
 import torch
+from torch import Tensor
 
 from distsgd.runner.cluster.make import iterations_per_epoch
 from distsgd.runner.runs.files import Row
@@ -12,11 +13,12 @@ from distsgd.runner.runs.metrics import SCORES
 from distsgd.runner.runs.run import write_summary
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.simulator import cache
-from distsgd.runner.simulator.evaluate import Evaluator
+from distsgd.runner.simulator.evaluate import Evaluate, Evaluator, Snapshots
 from distsgd.runner.simulator.events import repetition, resuming
 from distsgd.runner.simulator.events.evaluations import EvaluatedRun
 from distsgd.runner.simulator.events.simulation import Simulation
 from distsgd.runner.simulator.gradients.sources import Pool
+from distsgd.runner.simulator.isolation import watch_task
 from distsgd.runner.simulator.task import Task
 from distsgd.runner.training.recording import Journal, Recorder
 from distsgd.runner.training.saving import save_model
@@ -48,7 +50,8 @@ def _write_simulated(config: Config, folder: Path, simulation: Simulation) -> No
             evaluator = cached or Evaluator(simulation.task)
             if config.save_model and isinstance(evaluator, Evaluator):
                 evaluator.keep = partial(save_model, config, folder, replicas.problem, simulation.task.dataset)
-            run = EvaluatedRun(simulation, evaluator.evaluate, recorders)
+            simulation.task.check_shared = watch_task(config, workers[0].inside or nullcontext)
+            run = EvaluatedRun(simulation, partial(_checked, simulation.task, evaluator.evaluate), recorders)
             with nullcontext() if cached else resuming.Checkpoints(run, folder, saved).watching():
                 final = run.run()
             final["batch_norm"] = config.batch_norm if replicas.buffers else None
@@ -63,6 +66,11 @@ def _write_simulated(config: Config, folder: Path, simulation: Simulation) -> No
     is_rounded_by_time = replicas and not cached and not simulation.task.backend.is_rowwise_exact
     if replicas and cached is None and not (simulation.cluster.was_watched or is_rounded_by_time):
         cache.keep(config, folder, "events")
+
+
+def _checked(task: Task, evaluate: Evaluate, workers: Snapshots, server_shards: list[Tensor], last: bool) -> Row:
+    task.check_shared()
+    return evaluate(workers, server_shards, last)
 
 
 def _write_extrapolated(config: Config, folder: Path, pace: repetition.Pace) -> None:

@@ -2,11 +2,13 @@
 
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable
+from contextlib import nullcontext
 from functools import partial
 from typing import Any
 
 import torch
 
+from distsgd.algorithms.compression.encoding import Compression
 from distsgd.algorithms.worker import Algorithm, Group, Vector
 from distsgd.core.layers import placed
 from distsgd.core.member import Saved
@@ -23,6 +25,7 @@ from distsgd.runner.settings import config as configs
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.simulator.events.failure_injection import FaultInjector
 from distsgd.runner.simulator.events.messages import LocalBatchQueue
+from distsgd.runner.simulator.events.processes import Processes
 from distsgd.runner.simulator.events.worker import Cluster, VirtualWorker
 from distsgd.runner.simulator.gradients.loop import Loop
 from distsgd.runner.simulator.gradients.replicas import Replicas
@@ -58,6 +61,8 @@ class Simulation:
         self.new_algorithm: Callable[[], Algorithm] = partial(make_algorithm, config)
         self.algorithm = self.new_algorithm()
         self.algorithms: dict[int, Algorithm] = {}  # a copy for each worker and server, as on real processes
+        self.processes = Processes(config)
+        has_own_parts = like is None and bool(self.processes.names)
         self.replicas: Replicas | None = None
         self.source: Source = NoGradients() if config.timing_only else Echo()
         if like is None and not config.timing_only:
@@ -89,13 +94,22 @@ class Simulation:
         ranks = range(self.size + config.servers)
         starts: list[Any] = [STAND_IN if problem is None else problem.start_of(rank) for rank in ranks]
         layout = everyone, make.workers_per_node(config), config.servers, graph
-        members = [
-            VirtualWorker(self.cluster, rank, *layout, draws, self.per_epoch, x0, self._optimizer(rank), self.queue)
-            for rank, x0 in enumerate(starts)
-        ]
-        for each in members:
-            each.clients_at = like.clients_at if like else None
-            each.compress(compression, self.algorithm)
+
+        def member(rank: int, algorithm: Algorithm, compression: Compression | None) -> VirtualWorker:
+            own = starts[rank], self._optimizer(rank), self.queue
+            worker = VirtualWorker(self.cluster, rank, *layout, draws, self.per_epoch, *own)
+            worker.clients_at = like.clients_at if like else None
+            worker.compress(compression, algorithm)
+            return worker
+
+        def apart(rank: int) -> VirtualWorker:
+            with self.processes.begun(rank):
+                self.algorithms[rank] = algorithm = self.new_algorithm()
+                worker = member(rank, algorithm, make_compression(config, algorithm))
+            worker.inside = partial(self.processes.inside, rank)
+            return worker
+
+        members = [apart(rank) if has_own_parts else member(rank, self.algorithm, compression) for rank in ranks]
         self.cluster.set_members(members[: self.size], members[self.size :])
 
     def learn_from(self, source: Source) -> None:
@@ -133,8 +147,13 @@ class Simulation:
         if absences:  # `Attendance` handles deaths and returns
             plan = [each for each in plan if each.what in ("pauses", "resumes")]
 
+        unstarted = {*self.algorithms}
+
         def copy_for(member: VirtualWorker) -> Any:
-            self.algorithms[member.rank] = self.new_algorithm()
+            if member.rank not in unstarted:  # a worker that returns has a new process
+                with self.processes.begun(member.rank) if member.inside else nullcontext():
+                    self.algorithms[member.rank] = self.new_algorithm()
+            unstarted.discard(member.rank)
             return self.algorithms[member.rank]
 
         def start(worker: VirtualWorker) -> None:

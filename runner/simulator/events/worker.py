@@ -26,7 +26,7 @@ from distsgd.runner.errors import RunFailedError
 from distsgd.runner.problems.optimizer import LocalOptimizer
 from distsgd.runner.runtimes.metrics import WithMetrics
 from distsgd.runner.simulator.events.codec_clock import CodecClock, Pipeline
-from distsgd.runner.simulator.events.engine import Task, VirtualClock
+from distsgd.runner.simulator.events.engine import Inside, Task, VirtualClock
 from distsgd.runner.simulator.events.exchange import Exchange
 from distsgd.runner.simulator.events.hardware import SCALAR_BYTES, VECTORS, Hardware
 from distsgd.runner.simulator.events.messages import Farewells, Leave, Letter, Mail, Messages, Receive
@@ -64,7 +64,7 @@ class Cluster(Hardware):
 
     def start(self, worker: VirtualWorker, run: Run, yielded: Callable[[Vector], None]) -> None:
         """Start a worker's algorithm now."""
-        worker.task = Task(self.engine, f"worker {worker.rank}", run, yielded)
+        worker.task = Task(self.engine, f"worker {worker.rank}", run, yielded, inside=worker.inside)
         self.engine.start(worker.task)
 
     def reduce(self, kind: str, group: Group, rank: int) -> Collective:
@@ -105,6 +105,7 @@ class VirtualWorker(WithMetrics):
         self.cluster, self.engine, self.x0 = cluster, cluster.engine, x0
         self.task: Task | None = None  # None while the worker is dead
         self.side_tasks: list[Task] = []
+        self.inside: Inside | None = None  # enters its process, if it runs a user's code
         self.ended_step = 0  # `step` at the end of its last update, or at its return
         self.codec: CodecClock | None = None  # None if compression takes no time
         # Gradients
@@ -317,7 +318,7 @@ class VirtualWorker(WithMetrics):
     def beside(self, task: Coroutine[Any, Any, None]) -> None:
         self.has_side_tasks = True
         name = f"worker {self.rank}, beside"
-        self.side_tasks.append(Task(self.engine, name, alone(task), lambda _: None, awaited=task))
+        self.side_tasks.append(Task(self.engine, name, alone(task), lambda _: None, task, self.inside))
         self.engine.start(self.side_tasks[-1])
 
     def leave(self) -> Leave:

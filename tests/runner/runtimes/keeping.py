@@ -2,6 +2,7 @@
 
 import random
 from dataclasses import dataclass
+from functools import cache
 
 import numpy as np
 import torch
@@ -11,14 +12,21 @@ from distsgd import Stepwise
 MEANS = {}  # the mean gradient of each rank
 
 
+@cache
+def cached():
+    return {"total": 0.0}
+
+
 @dataclass
 class Everywhere:
-    """It has state in a local variable, views, an attribute, a global, and the generators."""
+    """It has state in a local variable, views, an attribute, globals, a cache, and the generators."""
 
     topology = "none"
     synchronous = True
 
     async def run(self, worker):
+        import kept_apart
+
         x, own = worker.initial(), np.random.default_rng(worker.rank)
         head, self.last, MEANS[worker.rank] = x[:10], torch.zeros_like(x), torch.zeros_like(x)
         self.bits = x.view(torch.uint8)
@@ -26,7 +34,8 @@ class Everywhere:
             g = await worker.gradient(x)
             MEANS[worker.rank] = (MEANS[worker.rank] + g + self.last) / 3
             self.last = g * (own.random() + random.random() + np.random.rand() + torch.rand(())) / 4
-            x.copy_(worker.descend(x, MEANS[worker.rank]))
+            kept_apart.total, cached()["total"] = cached()["total"] + g / 9, kept_apart.total / 2
+            x.copy_(worker.descend(x, MEANS[worker.rank] + kept_apart.total))
             head.copy_(await worker.all_reduce(head, worker.everyone))
             yield x
 
