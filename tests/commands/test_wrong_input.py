@@ -200,7 +200,7 @@ OWN_FILES = {
     "x: ${nowhere.key}\n": ["cluster.x", "nowhere.key", "existing key"],
     "x: ${oops\n": ["${oops", "must end with }"],
     "defaults: [nowhere]\n": ["cluster/mine", "cluster/nowhere"],
-    "x: \x81\n": ["mine.yaml", "unknown encoding", "UTF-8"],
+    "x: \x81\n": ["mine.yaml", "line 1, byte 3", "UTF-8"],
     "": ["cluster=mine", "cluster=10gbe"],
 }
 
