@@ -32,6 +32,7 @@ class Findings(NamedTuple):
     needs_building: bool  # a deep copy computes something else
     is_global: bool  # its function returns the same layers at each call, so it can only be copied
     draws_unseeded: bool  # from generators that are not seeded for each batch
+    scores_batches: bool  # a sample's score depends on the others, as with BatchNorm without running statistics
 
 
 def check(config: Config, model: Mapping[str, Any], examples: Examples) -> None:
@@ -50,6 +51,7 @@ def check(config: Config, model: Mapping[str, Any], examples: Examples) -> None:
     problem = "returns the same layers at each call, and copies of them would lose their hooks or closures"
     require(not (found.is_global and found.needs_building), *setting, problem, "create all layers inside the function")
     applies = {"copied_model": found.needs_building, "shared_generators": found.draws_unseeded}
+    applies["scored_batches"] = found.scores_batches and config.ranks > 1 and bool(config.problem.batched)
     corrections.add(config, [name for name in applies if applies[name]])
 
 
@@ -58,7 +60,7 @@ class _Instance:
 
     def __init__(self, problem: Problem) -> None:
         self.problem, self.buffers = problem, copied(dict(problem.model.named_buffers()))
-        self.has_drawn = False
+        self.has_drawn, problem.may_draw_later = False, True
 
     def results(self, x: Tensor, batch: Batch) -> Tensor:
         """Return the score, the loss and the gradient."""
@@ -69,6 +71,16 @@ class _Instance:
         loss, g = problem.gradient(x.clone(), (batch[0].clone(), batch[1]))
         self.has_drawn |= before != states_of_generators()
         return torch.cat([g.new_tensor([score.loss, float(loss)]), g])
+
+    def scores_batches(self, x: Tensor, batch: Batch) -> bool:
+        """Return whether four samples get another score in one batch than in two."""
+
+        def loss(*parts: list[int]) -> float:
+            return self.problem.evaluate(x.clone(), [(batch[0][each], batch[1][each]) for each in parts]).loss
+
+        before = states_of_generators()
+        whole, halves = loss([0, 0, 1, 1]), loss([0, 0], [1, 1])
+        return abs(whole - halves) > 1e-4 * abs(whole) and before == states_of_generators()
 
     def state(self) -> Found:
         loss = self.problem.own_loss
@@ -100,6 +112,7 @@ def _findings(frozen: str, examples: Examples, dtype: torch.dtype) -> Findings:
         used.results(new.problem.x0, (batch[0][[0, 0]], batch[1][[0, 0]]))
         once, before = used.results(x, batch), used.state()
         twice, after = used.results(x, batch), used.state()
+        by_batch = used.scores_batches(x + 0.01 * torch.randn_like(x), batch)  # a head may begin as zeros
     new.problem.look_at(new.problem.x0)  # the next instance may have the same layers
     set_buffers(new.problem.model, new.buffers)
     repeats = _agree(once, twice)  # otherwise it draws fresh noise, which needs no state
@@ -108,4 +121,4 @@ def _findings(frozen: str, examples: Examples, dtype: torch.dtype) -> Findings:
     has_hooks = any(map(tensor_hooks, new.problem.parameters))
     copy_differs = is_global if of_copy is None else repeats and not _agree(of_copy, expected)
     state = changed(before, after) or (changed(at_first, before) if remembers else None)
-    return Findings(state, not remembers, has_hooks or copy_differs, is_global, used.has_drawn)
+    return Findings(state, not remembers, has_hooks or copy_differs, is_global, used.has_drawn, repeats and by_batch)

@@ -70,6 +70,7 @@ class Problem:
     """
 
     optimum: Tensor | None = None  # x* in float64, if it is known
+    may_draw_later = False  # a pass that drew no random numbers says nothing about the next, so all are seeded
 
     def __init__(
         self,
@@ -308,8 +309,8 @@ class Problem:
                     seeded.enter_context(self._seeded((*key, number) if number else key))
                 loss = self._loss_of_part(batch, inputs, targets, len(parts), reducer or self.forward)
                 losses.append(loss.detach())
-                if self._recomputes is False:  # checkpointing sets the global generator, so other threads must wait
-                    seeded.close()
+                if self._recomputes is False and not self.may_draw_later:
+                    seeded.close()  # other threads need not wait, as they must if checkpointing sets the generator
                 if self._recomputes is None:
                     self._recomputes = runs_again(partial(backward, loss))
                 else:
@@ -404,7 +405,7 @@ class Problem:
             stream = generator(self.seed, "dropout", *key, device=self.device)
             for layer in self.dropouts:
                 layer.generator = stream
-        if self.draws is False:
+        if self.draws is False and not self.may_draw_later:
             yield
             return
         with seeded_torch(self.seed, "network", *key, device=self.device):
@@ -433,7 +434,7 @@ def make_problem(config: Config, model: nn.Module, device: torch.device | str) -
     speedups = speedups_on(config, device)
     if device.type == "cuda":
         set_arithmetic(config, speedups)
-    return Problem(
+    problem = Problem(
         model,
         seed=config.seed,
         device=device,
@@ -446,3 +447,5 @@ def make_problem(config: Config, model: nn.Module, device: torch.device | str) -
         label_smoothing=config.problem.label_smoothing,
         own_loss=OwnLoss(config.problem.loss) if config.problem.loss else None,
     )
+    problem.may_draw_later = bool(config.problem.loss) or not config.model["_target_"].startswith("distsgd.models.")
+    return problem

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import pickle
 import random
 import threading
 from collections.abc import Iterator
@@ -91,7 +90,8 @@ def states_of_generators() -> object:
     import torch
 
     of_torch = [torch.get_rng_state(), *(torch.cuda.get_rng_state_all() if torch.cuda.is_initialized() else ())]
-    return random.getstate(), pickle.dumps(np.random.get_state()), [each.numpy().tobytes() for each in of_torch]
+    _, key, *rest = cast("tuple[Any, ...]", np.random.get_state())
+    return random.getstate(), key.tobytes(), rest, [each.numpy().tobytes() for each in of_torch]
 
 
 def seed_generators(seed: int, purpose: str, *keys: int) -> None:
@@ -110,6 +110,10 @@ def _seed_on_cpu(number: int) -> None:
     random.seed(number)
     np.random.seed(number % 2**32)
     torch.default_generator.manual_seed(number)
+
+
+class LateDrawError(Exception):
+    """A model has drawn from a global generator, although it did not in its first pass."""
 
 
 class ProcessGenerators:
@@ -136,6 +140,16 @@ class ProcessGenerators:
             self.is_needed[part] = before is None or before != states_of_generators()
             if self.is_needed[part]:
                 self.states[rank] = get_generators()
+
+    @contextlib.contextmanager
+    def without(self) -> Iterator[None]:
+        """Let other threads run meanwhile. Raise a `LateDrawError` if the context draws after all."""
+        with _GLOBAL_GENERATOR:
+            before = states_of_generators()
+        yield
+        with _GLOBAL_GENERATOR:
+            if before != states_of_generators():
+                raise LateDrawError
 
 
 def uniform(seed: int, purpose: str, key: int | Tensor, *keys: int | Tensor) -> Tensor:

@@ -66,7 +66,10 @@ class Evaluated:
 
 
 class Evaluator:
-    """Scores runs like `task`. With problem.batched=false it divides the samples as real processes do."""
+    """Scores runs like `task`.
+
+    It divides the samples as real processes do with problem.batched=false, or if the scores depend on the batches.
+    """
 
     keep: Keep | None = None  # for `evaluate`
 
@@ -74,6 +77,7 @@ class Evaluator:
         self.task, self.config, self.backend = task, task.config, task.backend
         self.scored = Scored(task.dataset, task.config.evaluation)
         self._model = self.backend.model if isinstance(self.backend, Layers) else None
+        self._divides = not self.config.problem.batched or "scored_batches" in self.config.corrections
         self._may_join: dict[tuple[int, bool], bool] = {}
 
     def evaluate(self, workers: Snapshots, server_shards: list[Tensor], last: bool) -> Row:
@@ -94,11 +98,11 @@ class Evaluator:
         buffers = [self._mean_buffers(*each) for each in zip(runs, means, strict=True)]
         table = torch.zeros(len(runs), distances.shape[1] * lanes, COLUMNS, dtype=torch.float64)
         if last or config.evaluation.own == "always":
-            parts = lanes if runs[0].buffers or not config.problem.batched else 1
+            parts = lanes if runs[0].buffers or self._divides else 1
             for lane in range(parts):
                 own = [[*run.buffers.values()][lane::lanes] for run in runs]
                 table[:, lane::lanes, OWN] = self._scores(runs, xs, own, False, lane, parts).cpu()
-        parts = 1 if config.problem.batched or config.is_analytic else table.shape[1]
+        parts = table.shape[1] if self._divides and not config.is_analytic else 1
         table[:, :parts, MEAN] = self._by_parts(runs, means, buffers, False, parts)
         if centres is not None:
             table[:, :parts, CENTRE] = self._by_parts(runs, centres, buffers, False, parts)

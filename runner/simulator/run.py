@@ -10,14 +10,14 @@ import math
 import shutil
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import chain, pairwise
 from pathlib import Path
 from typing import TypeVar
 
 import torch
 
-from distsgd.runner.problems.randomness import seed_generators
+from distsgd.runner.problems.randomness import LateDrawError, seed_generators
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.files import write_text
 from distsgd.runner.runs.folder import RunFolder
@@ -83,6 +83,7 @@ class Attempt:
     reason: str = ""
     fits: bool = False  # the device is known to hold them all
     cached: Mapping[Path, cache.CachedResult] = field(default_factory=dict)
+    draws_late: bool = False  # see `Replicas`
 
     @property
     def trajectories(self) -> list[list[Run]]:
@@ -128,8 +129,14 @@ class Simulator:
 
     def attempt(self, attempt: Attempt) -> list[Attempt]:
         """Train the runs, or return the attempts that must replace this one."""
-        if attempt.reason:
-            return self._by_events(attempt)
+        try:
+            return self._by_events(attempt) if attempt.reason else self._stacked(attempt)
+        except LateDrawError:
+            print("distsgd: your model has begun to draw random numbers, so this run goes back to seed all its passes")
+            again = [attempt] if attempt.reason else _attempts([*chain(*_unfinished(attempt.trajectories))])
+            return [replace(each, draws_late=True) for each in again]
+
+    def _stacked(self, attempt: Attempt) -> list[Attempt]:
         config, stack = attempt.runs[0][0], attempt.trajectories
         seed_generators(config.seed, "global generators", 0)
         try:
@@ -141,7 +148,7 @@ class Simulator:
                 tasks = [Task(each, self.device, like=first) for (each, _), *_ in stack]
                 for task in tasks:
                     threads.enter_context(closing(task.replicas))
-                    task.check_shared = check_shared
+                    task.check_shared, task.replicas.draws_late = check_shared, attempt.draws_late
                 _train_tasks(stack, tasks, attempt.cached)
         except SharedStateError as error:
             alone = [Attempt([*map(_anew, each)]) for each in _unfinished(stack)]
@@ -175,7 +182,7 @@ class Simulator:
             most = 1 if choice.reason or choice.grows else memory.runs_per_stack(config, nbytes, run_bytes, self.device)
         parts = math.ceil(len(stack) / most)
         cuts = pairwise(len(stack) * part // parts for part in range(parts + 1)) if parts > 1 else ()
-        return [Attempt([*chain(*stack[start:end])], fits=True, cached=attempt.cached) for start, end in cuts]
+        return [replace(attempt, runs=[*chain(*stack[start:end])], fits=True) for start, end in cuts]
 
     def _by_events(self, attempt: Attempt) -> list[Attempt]:
         [(config, folder)] = attempt.runs
@@ -183,8 +190,10 @@ class Simulator:
         like = None if config.timing_only else self._first_task(config)
         seed_generators(config.seed, "global generators", 0)
         again = []
+        if task := like and Task(config, self.device, like):
+            task.replicas.draws_late = attempt.draws_late
         try:
-            simulate_events(config, folder, like and Task(config, self.device, like))
+            simulate_events(config, folder, task)
         except ReplayError as error:
             print(f"distsgd: this run starts again, because it cannot go on from its checkpoint ({error})")
             again = [attempt]

@@ -72,6 +72,23 @@ class Net(nn.Module):
 
         return mixed
 
+    def late_dropout(self):
+        self.register_buffer("passes", torch.tensor(0))
+        return lambda hidden: nn.functional.dropout(hidden, training=self.training and bool(self.passes.add_(1) > 4))
+
+    def late_python_draws(self):
+        self.register_buffer("passes", torch.tensor(0))
+        return lambda hidden: hidden * (random.random() if self.training and self.passes.add_(1) > 4 else 1)
+
+    def noisy_backward(self):
+        self.first.weight.register_hook(lambda g: g * torch.rand_like(g))
+
+    def batch_statistics(self):
+        self.middle = nn.Sequential(nn.Unflatten(1, (2, 4)), nn.BatchNorm1d(2, track_running_stats=False), nn.Flatten())
+
+    def centred_batch(self):
+        return lambda hidden: hidden - hidden.mean(0)
+
     def in_double(self):
         self.double().first.register_forward_pre_hook(lambda _, inputs: inputs[0].double())
 

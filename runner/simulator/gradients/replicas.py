@@ -4,7 +4,7 @@ import copy
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar
@@ -52,7 +52,7 @@ class Replicas:
         self.buffers: list[Buffers] = [copied(initial) for _ in range(ranks)] if initial else []
         torch.set_num_threads(threads_per_worker)
         self._local, self.generators = threading.local(), ProcessGenerators(problem.seed)
-        self._draws: dict[int, bool | None] = {}  # each process finds out `Problem.draws` in its own first gradient
+        self.draws_late = False  # set after a `LateDrawError`. All passes then take turns with the generators
         self.pool = ThreadPoolExecutor(threads, "gradients", torch.set_num_threads, (threads_per_worker,))
 
     def map(self, function: Callable[[Item], Result], items: Sequence[Item]) -> list[Result]:
@@ -84,12 +84,10 @@ class Replicas:
         """Return a rank's loss and gradient, bit for bit as a real process does. `key` seeds the dropout masks."""
         buffers = self.buffers[rank] if self.buffers else {}
         problem = self.holding(buffers)
-        if self.generators.is_needed.get("model", True):
-            with self.generators.of(rank, "model"):
-                problem.draws = self._draws.get(rank)
-                result = problem.gradient(x, batch, key)
-                self._draws[rank] = problem.draws
-        else:
+        has_generators = self.draws_late or self.generators.is_needed.get("model", True)
+        problem.may_draw_later = has_generators and self.problem.may_draw_later
+        watched = self.generators.without if self.problem.may_draw_later else nullcontext
+        with self.generators.of(rank, "model") if has_generators else watched():
             result = problem.gradient(x, batch, key)
         self.take_back(buffers)
         return result
@@ -99,10 +97,10 @@ class Replicas:
         return _Drawing(batches, partial(self.generators.of, rank, "data"))
 
     def save_generators(self) -> dict[str, Any]:
-        return {"states": dict(self.generators.states), "draws": dict(self._draws)}
+        return {"states": dict(self.generators.states)}
 
     def load_generators(self, saved: dict[str, Any]) -> None:
-        self.generators.states, self._draws = saved["states"], saved["draws"]
+        self.generators.states = saved["states"]
 
     def take_back(self, buffers: Buffers) -> None:
         """Update `buffers` after a pass, because the network may have replaced them with new tensors."""
