@@ -22,8 +22,10 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
+from distsgd.core.survival import methods_in
 from distsgd.runner.configuration.code_fingerprint import is_own
 from distsgd.runner.problems.autograd_graph import tensor_hooks
+from distsgd.runner.problems.optimizer import LocalOptimizer
 
 Found = dict[str, object]  # a comparable value for each path, such as "model.layers[0].count"
 Parts = Iterator[tuple[str, object]]
@@ -52,6 +54,26 @@ def state_in(roots: Mapping[str, object], saved: Iterable[object] = ()) -> Found
             elif path in roots or is_users(type(value).__module__) or _is_record(value):
                 waiting += _attributes(path, value)
     return found
+
+
+def parts_of(algorithm: object, optimizers: Iterable[LocalOptimizer]) -> tuple[dict[str, object], list[object]]:
+    """Return the arguments of `state_in` for what a method and a user's optimizers and schedules hold."""
+    roots: dict[str, object] = {f"method {number}": each for number, each in enumerate(methods_in(algorithm))}
+    saved: list[object] = []
+    for number, each in enumerate(optimizers):
+        optimizer, schedule = each.optimizer, getattr(each.scheduler, "factor", None)
+        if not is_built_in(optimizer):
+            saves_itself = type(optimizer).state_dict is not torch.optim.Optimizer.state_dict
+            roots[f"optimizer {number}"] = type(optimizer) if saves_itself else optimizer
+            saved += optimizer.state, optimizer.param_groups, *optimizer.param_groups
+        if schedule is not None and not is_built_in(schedule):
+            roots[f"schedule {number}"] = schedule
+    return roots, saved
+
+
+def is_built_in(part: object) -> bool:
+    module = type(part).__module__
+    return module.startswith(("torch.", "distsgd.")) and not is_own(module)
 
 
 def changed(before: Found, after: Found) -> str | None:

@@ -28,6 +28,7 @@ from distsgd.runner.settings.schema import Config
 from distsgd.runner.training.by_time import Timer
 from distsgd.runner.training.components import Parts
 from distsgd.runner.training.evaluation import gather, gather_json
+from distsgd.runner.training.outside_state import OutsideState
 from distsgd.runner.training.recording import Journal, Recorder
 from distsgd.runner.training.summary import gpu_of
 
@@ -40,10 +41,11 @@ class Checkpointer:
     def __init__(self, parts: Parts, config: Config, folder: Path) -> None:
         self.parts, self.config, self.folder = parts, config, folder
         self.restarts = count_attempt(folder, gpu_of(config)) - 1 if parts.mesh.rank == 0 else 0
-        self.last_saved = -1
+        self.last_saved, self.outside = -1, OutsideState(parts.worker, parts.algorithm)
         self.saved = saved = self._read_newest()  # readers pop its vectors, so that their memory is freed
         if saved:
             parts.worker.load(saved.pop("worker"))
+            self.outside.load(saved.pop("outside", None))
             if parts.batch_queue is not None:
                 parts.batch_queue.before = saved["claimed"]
         self.every, self.last_due = config.checkpoint_every, parts.worker.step
@@ -109,6 +111,7 @@ class Checkpointer:
         def own() -> Content:
             content = own_part(parts, recorder, x, keeps_reducer=keeps_reducer, checks=by_time and parts.mesh.rank == 0)
             content |= {"epochs": snapshots, "claimed": None if parts.batch_queue is None else parts.batch_queue.taken}
+            content["outside"] = self.outside.save()
             if parts.mesh.rank == 0:
                 content["evaluations"] = RunFolder(self.folder).evaluations_file.read_text(encoding="utf-8")
             return content

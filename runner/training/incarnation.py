@@ -31,6 +31,7 @@ from distsgd.runner.training.checkpointing import conclude, count_attempt, own_p
 from distsgd.runner.training.components import assemble
 from distsgd.runner.training.evaluation import Evaluator
 from distsgd.runner.training.history import History, is_written, write_patiently
+from distsgd.runner.training.outside_state import OutsideState
 from distsgd.runner.training.recording import Journal, Recorder
 from distsgd.runner.training.saving import Weights, save_model
 from distsgd.runner.training.summary import gpu_of, summarise
@@ -47,7 +48,7 @@ class Incarnation:
         self.needs_all = self.is_apart and not config.is_elastic
         mesh = Mesh(config.gpus_per_worker, str(config.backend), place=(rank, config.ranks))
         self.parts = parts = assemble(config, device, mesh)
-        self.worker = parts.worker
+        self.worker, self.outside = parts.worker, OutsideState(parts.worker, parts.algorithm)
         self.evaluator = Evaluator(mesh, parts.problem, parts.dataset, parts.sampler, config)
         self.journal = Journal(run.path, rank, goes_on=True)
         self.history = self.journal.evaluations = History(run.evaluations_file)
@@ -203,7 +204,7 @@ class Incarnation:
 
         def own() -> State:
             content = own_part(parts, self.recorder, parts.x, keeps_reducer=by_time, checks=by_time)
-            return content | {"evaluations": self.history.text}
+            return content | {"evaluations": self.history.text, "outside": self.outside.save()}
 
         self.recorder.catch_up()
         with parts.paused():
@@ -272,6 +273,7 @@ class Incarnation:
             self.journal.rows.close()
             self.journal.rows = RowWriter(self.run.rows_file(rank), kept=saved["journal"]["rows"])
             self.parts.resume_at(saved["x"])
+            self.outside.load(saved.get("outside"))
         self.worker.load(saved["worker"])
         self.recorder.load(saved["recorder"])
         self.parts.clock.restart(saved["clock_s"])

@@ -1,7 +1,9 @@
 """The simulator computes what real processes compute, or refuses the run, whatever a user's Python does."""
 
+import pickle
 import sys
 import textwrap
+from contextlib import closing
 
 import pytest
 import torch
@@ -18,7 +20,9 @@ from distsgd.runner.problems.randomness import seed_generators
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.files import read_rows
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.simulator.events.simulation import Simulation
 from distsgd.runner.simulator.stacked import stack, training
+from distsgd.runner.training.outside_state import OutsideState
 from distsgd.runner.training.train import train
 
 BASE = "device=cpu nodes=3 gpus_per_node=1 batch_size=8 steps=9 evaluation.every_steps=3 problem.dtype=float64"
@@ -232,6 +236,48 @@ def test_a_killed_run_ends_as_a_whole_one_wherever_it_keeps_state(line, has_chec
     whole = make(tmp_path / "whole", [line])
     assert whole[0][0]["engine"] == "stacked"
     assert killed_and_resumed(line, tmp_path / "killed", monkeypatch) == (has_checkpoint, whole)
+
+
+def whole_and_resumed(words, folder):
+    """Train on real processes to the end, and then again from the last checkpoint."""
+    line = f"{BASE} model.hidden=[4] checkpoint_every=5 {words}"
+    whole = on_real_processes(line, folder)
+    assert checkpoints.newest(folder)["step"] == 5
+    RunFolder(folder).summary_file.unlink()
+    return whole, on_real_processes(line, folder)
+
+
+@pytest.mark.multiproc
+@pytest.mark.slow_after_first
+@pytest.mark.parametrize(
+    "words",
+    [
+        *map(remembering, ["object", "nested", "vector", "tensor", "generator", "global", "class", "helper", "draws"]),
+        "algorithm=dpsgd topology=ring optimizer=users_python:Counting optimizer.lr=0.1",
+        "algorithm=dpsgd topology=ring optimizer=users_python:CountingInClass optimizer.lr=0.1",
+        "algorithm=dpsgd topology=ring schedule=users_python:Decaying",
+        "algorithm=allreduce compression=users_python:Smoothing",
+    ],
+)
+def test_real_processes_resume_with_the_state_outside_s(words, tmp_path):
+    whole, resumed = whole_and_resumed(words, tmp_path)
+    assert resumed == whole
+
+
+@pytest.mark.multiproc
+@pytest.mark.slow
+@pytest.mark.parametrize(("place", "path"), [("closure", "closure.count"), ("iterator", "counter")])
+def test_real_processes_do_not_resume_without_it(place, path, tmp_path):
+    with pytest.raises(Exception, match=f"cannot resume.*{path}.*rerun=true"):
+        whole_and_resumed(remembering(place), tmp_path)
+
+
+def test_a_checkpoint_cannot_call_other_code():
+    config = configure(*f"{SMALL} {remembering('nested')}".split())
+    with closing(Simulation(config, torch.device("cpu"))) as simulation:
+        outside = OutsideState(simulation.members[0], simulation.algorithm)
+        with pytest.raises(pickle.UnpicklingError, match="print"):
+            outside._put_back(outside.save() | {"values": (pickle.dumps(print).decode("latin-1"), [])})
 
 
 @pytest.mark.parametrize("place", ["vector", "tensor"])

@@ -2,6 +2,7 @@
 
 import itertools
 import random
+from collections import deque
 from dataclasses import dataclass, field
 from functools import cache
 from typing import ClassVar
@@ -183,6 +184,17 @@ def singleton():
     return [0]
 
 
+@cache
+def weight(size):
+    return torch.ones(size).sum()
+
+
+class Kept:
+    def __init__(self):
+        self.last, self.total = deque(maxlen=3), np.zeros(1)
+        self.stream, self.of_torch = random.Random(0), torch.Generator().manual_seed(0)
+
+
 def tally(kept=[]):  # noqa: B006
     kept.append(None)
     return len(kept)
@@ -211,6 +223,11 @@ class Remembering(Stepwise):
         self.tensor, self.closure, self.counter = torch.zeros(()), closed_counter(), itertools.count(1)
         self.generator = np.random.default_rng(0)
 
+    def begin(self, worker, x):
+        if self.place == "object":
+            self.kept, self.worker = Kept(), worker
+        return super().begin(worker, x)
+
     def count(self, s):
         match self.place:
             case "nowhere":
@@ -229,6 +246,10 @@ class Remembering(Stepwise):
                 return next(self.counter)
             case "generator":
                 return self.generator.random()
+            case "object":
+                self.kept.last.append(s.x)
+                self.kept.total += self.kept.stream.random() + float(torch.rand((), generator=self.kept.of_torch))
+                return self.kept.total[0] * self.kept.last[0].square().mean() * weight(3)
             case "draws":
                 return random.random() + np.random.rand() + torch.rand(())
             case "default":

@@ -56,6 +56,7 @@ class RealWorker(Member):
 
     clock: TrainingClock
     counters: ClassVar[tuple[str, ...]] = ("exchanges",)
+    on_restore: Callable[[], None] | None = None  # called once, when the method has its state from a checkpoint
 
     def __init__(
         self,
@@ -96,6 +97,9 @@ class RealWorker(Member):
         is_loaded, self.state = self.saved is not None, super().restore(state)
         if is_loaded:
             self.state, self.error_feedback = self.placed(self.state), self.memory.placed(self.error_feedback)
+        if on_restore := self.on_restore:
+            self.on_restore = None
+            on_restore()
         return cast("S", self.state)
 
     def placed(self, state: Any) -> Any:
