@@ -82,6 +82,7 @@ def modules_of_workers(config: Config) -> list[str]:
     """Return the names of the user's Python files that a worker's own parts may import."""
     groups = [group for group in OF_WORKERS if config.code and config.get(group)]
     found = {name: source for group in groups for name, source in sources_of(config, group).items()}
+    found.pop("__main__", None)
     return sorted(name for name, source in found.items() if is_own(name) and source.path.suffix == ".py")
 
 

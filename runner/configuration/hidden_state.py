@@ -170,7 +170,7 @@ def _in_code(code: type | FunctionType, is_users: Callable[[str], bool]) -> Part
     if isinstance(code, type):
         yield f"{name}.__bases__", code.__bases__
         return
-    used = sorted({*_names(code.__code__)})
+    used = sorted({*names_in(code.__code__)})
     imported = [module for each in used if (module := sys.modules.get(each)) and is_users(each)]  # inside the function
     scopes = [code.__globals__, *map(vars, imported)]
     for scope in scopes:
@@ -181,8 +181,9 @@ def _in_code(code: type | FunctionType, is_users: Callable[[str], bool]) -> Part
                 scopes.append(vars(value))
 
 
-def _names(code: CodeType) -> Iterator[str]:
+def names_in(code: CodeType) -> Iterator[str]:
+    """Yield the globals and attributes that a function and those inside it name."""
     yield from code.co_names
     for inner in code.co_consts:
         if isinstance(inner, CodeType):
-            yield from _names(inner)
+            yield from names_in(inner)

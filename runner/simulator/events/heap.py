@@ -8,7 +8,6 @@ import logging
 import random
 import weakref
 from collections import deque
-from collections.abc import Iterator
 from types import AsyncGeneratorType, CodeType, CoroutineType, FrameType, FunctionType, GeneratorType, ModuleType
 from typing import Any, NamedTuple
 
@@ -18,6 +17,7 @@ from torch import Tensor
 
 from distsgd.core.torch_shortcuts import bytes_under
 from distsgd.runner.configuration.code_fingerprint import is_own
+from distsgd.runner.configuration.hidden_state import names_in
 
 PLAIN = type(None), int, float, complex, str, bytes, bytearray, range, np.generic, torch.dtype
 STATELESS = weakref.ref, logging.Logger, io.IOBase, CodeType
@@ -99,7 +99,7 @@ def _parts(x: Any) -> list[Any]:
         case type():
             return [x.__bases__, *_attributes(x)] if _is_users(x.__module__) else []
         case FunctionType():
-            names = _names_in(x.__code__) if _is_users(x.__module__) else ()
+            names = names_in(x.__code__) if _is_users(x.__module__) else ()
             named = [x.__globals__[name] for name in names if name in x.__globals__]
             return [x.__qualname__, x.__closure__, x.__defaults__, x.__kwdefaults__, vars(x), *named]
         case CoroutineType(cr_frame=frame) | GeneratorType(gi_frame=frame) | AsyncGeneratorType(ag_frame=frame):
@@ -115,10 +115,3 @@ def _is_users(module: str | None) -> bool:
 
 def _attributes(x: object) -> list[Any]:
     return [value for name, value in vars(x).items() if not name.startswith(("__", "_abc_"))]
-
-
-def _names_in(code: CodeType) -> Iterator[str]:
-    yield from code.co_names
-    for inner in code.co_consts:
-        if isinstance(inner, CodeType):
-            yield from _names_in(inner)
