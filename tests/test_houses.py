@@ -104,6 +104,7 @@ LOAD_TORCH = {
     "problems.randomness",
     "configuration.held_out",
     "configuration.hidden_state",
+    "configuration.rebuilding",
     "configuration.rehearsal",
     "configuration.repeating",
     "configuration.samplers",

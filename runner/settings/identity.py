@@ -32,7 +32,7 @@ WITHOUT_TRAINING = {"dataset": "digits", "model": "mlp"}
 """With problem=none these groups have no effect, so the identity always holds these options."""
 OUTSIDE = {
     "choices", "typed", "colon_targets", "to_try", "servers", "asynchronous", "evaluated_model",
-    "judged_by", "tokens_per_sample", "bytes_per_token", "speedups", "flops_per_sample", "gossips",
+    "judged_by", "tokens_per_sample", "bytes_per_token", "speedups", "flops_per_sample", "gossips", "inputs",
     "launcher", "results_dir", "rerun", "dry_run", "checkpoint_every", "data", "offload", "save_model",
     "record_every", "warmup_iterations", "tensorboard", "recording", "checkpoint_every_s",
     "cluster.compute.trace",  # its content is hashed as trace_sha256
@@ -49,7 +49,10 @@ OF_READER = (
 )  # of a built-in dataset; data_fingerprint covers their effect
 BY_SHAPE = {target for target, value in declared("sized_by_layers").items() if value}  # only these use cost.network
 TIME_TO_COMPRESS = ("compress_on", "compress_bandwidth", "gpu_memory_bandwidth")  # of `cost`; need a compression
-PROVENANCE = ("corrections", "code", "data_fingerprint", "graph_fingerprint", "split_fingerprint", "measured_with")
+PROVENANCE = (
+    *("corrections", "code", "data_fingerprint", "graph_fingerprint", "split_fingerprint", "measured_with"),
+    "input_fingerprint",
+)
 """Most runs have none of these keys."""
 UNKNOWN = "unknown"  # stands for a fingerprint that an earlier version did not record, and is not hashed
 AUTO = "evaluation.batch_norm", "auto"  # not hashed: where it differs from the ledger's `own`, a run has a correction

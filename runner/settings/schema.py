@@ -6,6 +6,7 @@ it is the tree that config.yaml stores and identities hash. Only composing and r
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from types import MappingProxyType
 from typing import Any, Self
 
 from omegaconf import MISSING
@@ -321,6 +322,10 @@ class Config(Settings):
     speedups: Sequence[str] = ()  # what `precision` switches on, if the device supports it
     flops_per_sample: int | None = None  # of a forward and a backward pass; only counted for GPUs
     data: str | None = None
+    inputs: Mapping[str, Any] = MappingProxyType(
+        {}
+    )  # digests of what the user's code reads; see configuration/inputs.py
+    input_fingerprint: str | None = None
     data_fingerprint: str | None = None
     graph_fingerprint: str | None = None
     split_fingerprint: str | None = None
