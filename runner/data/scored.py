@@ -55,17 +55,35 @@ class Scored:
         count = min(size, dataset.test_size if wanted is None else wanted)
         places = shuffled(torch.arange(count), size, 0, "training loss").sort().values
         self.training = places if kept is None else kept[places]
+        self._left = kept
         self._kept: dict[bool, list[Batch]] = {}
 
     def held_out(self, part: int, parts: int) -> Iterator[Batch]:
         """Yield the batches of one of `parts` parts of the test set, or of the validation samples."""
         if self.validation is None:
             return self.dataset.test_batches(self.batch_size, part, parts)
-        return self._batches(self.validation, part, parts)
+        return self.batches(self.validation, part, parts)
+
+    def some_held_out(self, places: Tensor) -> Iterator[Batch]:
+        """Yield the batches of the held-out samples at these ascending places."""
+        if self.validation is not None:
+            yield from self.batches(self.validation[places])
+        elif isinstance(self.dataset, InMemory) and type(self.dataset).test_batches is InMemory.test_batches:
+            yield from map(self.dataset.test_batch, places.split(self.batch_size))
+        else:  # other test sets can only be read in order
+            for inputs, labels in self.held_out(0, 1):
+                own, places = places[places < len(labels)], places[places >= len(labels)] - len(labels)
+                if len(own):
+                    yield inputs[own], labels[own]
+
+    @property
+    def all_training(self) -> Tensor:
+        """The numbers of all samples that the validation leaves."""
+        return torch.arange(self.dataset.train_size) if self._left is None else self._left
 
     def trained(self, part: int, parts: int) -> Iterator[Batch]:
         """Yield the batches of one part of the samples that give the training loss."""
-        return self._batches(self.training, part, parts)
+        return self.batches(self.training, part, parts)
 
     def whole(self, are_trained: bool) -> Iterable[Batch]:
         """Return all batches of `trained` or `held_out`, which nobody may change. Small sets are prepared only once."""
@@ -75,9 +93,10 @@ class Scored:
             batches = self._kept[are_trained] = [*batches]
         return batches
 
-    def _batches(self, numbers: Tensor, part: int, parts: int) -> Iterator[Batch]:
+    def batches(self, numbers: Tensor, part: int = 0, parts: int = 1, size: int | None = None) -> Iterator[Batch]:
+        """Yield the batches of one part of these training samples, without augmentation."""
         dataset = self.dataset
-        size = self.batch_size
+        size = size or self.batch_size
         if _is_text(dataset):
             size = max(1, min(size, MOST_LOGITS // (dataset.shape[0] * dataset.classes)))
         listed = [numbers[each.start : each.stop] for each in batch_ranges(len(numbers), size, part, parts)]

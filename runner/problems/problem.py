@@ -26,7 +26,7 @@ from distsgd.runner.problems.losses import (
     divisor,
     in_top5,
 )
-from distsgd.runner.problems.outputs import Outputs, logits_of
+from distsgd.runner.problems.outputs import Outputs, logits_of, widened
 from distsgd.runner.problems.own_loss import OwnLoss, size
 from distsgd.runner.problems.precision import compiles, set_arithmetic, speedups_on
 from distsgd.runner.problems.randomness import generator, seeded_torch
@@ -119,6 +119,7 @@ class Problem:
         self._x: Tensor | None = None  # the parameters are views of this
         self._views: list[Tensor] = []
         self._hooks: _Hooks | None = None
+        self._plus: Sequence[Any] | None = None
         self._remake: Callable[[], nn.Module] | None = None
         self._gives_x0_away = False
         self.x0 = self.flatten([p.detach() for p in self.parameters])
@@ -320,13 +321,42 @@ class Problem:
     def _loss_of_part(
         self, batch: tuple[Tensor, Tensor], inputs: Tensor, targets: Tensor, parts: int, forward: Callable[..., Any]
     ) -> Tensor:
+        others = self._outputs_at(self._plus[1:], inputs) if self._plus else ()
         output = self._logits(inputs, partial(forward, targets=targets) if self._takes_targets else forward)
         outputs, extra = output if isinstance(output, WithExtraLoss) else (output, None)
         loss: Tensor = self._loss(outputs if self.own_loss else logits_of(outputs), targets)
+        if self._plus:
+            loss = loss + _mean_of_term(self._plus[0](widened(outputs), targets, *others))
         share = parts if targets.is_floating_point() else divisor(batch, targets, parts)
         if isinstance(share, Tensor) or share > 1:
             loss = loss / share
         return loss if extra is None else loss + extra / parts
+
+    @contextlib.contextmanager
+    def adding(self, plus: Sequence[Any] | None) -> Iterator[None]:
+        """Add a method's term to the loss of the gradients in this context. See `Worker.gradient`."""
+        if plus and self.optimum is not None:
+            raise RunFailedError("gradient(x, plus=...) needs a network's outputs; add to the gradient instead")
+        self._plus = plus
+        try:
+            yield
+        finally:
+            self._plus = None
+
+    @torch.no_grad()
+    def _outputs_at(self, others: Sequence[Tensor], inputs: Tensor) -> list[Outputs]:
+        """Evaluation mode leaves the buffers and the dropout masks to the pass that trains."""
+        x, found = cast("Tensor", self._x), []
+        for other in others:
+            if not isinstance(other, Tensor) or other.shape != x.shape:
+                what = f"the shape {(*other.shape,)}" if isinstance(other, Tensor) else f"a {type(other).__name__}"
+                raise RunFailedError(f"gradient(x, plus=(term, ...)) needs whole models after the term, but got {what}")
+            self._set_training(False)
+            self.look_at(other.to(x))
+            found.append(widened(self._logits(inputs.clone(), self.model)))  # a model may change its input
+        self._set_training(True)
+        self.look_at(x)
+        return found
 
     def evaluate(self, x: Tensor, batches: Iterable[tuple[Tensor, Tensor]]) -> Score:
         """Score the model at x in evaluation mode, with its current buffers."""
@@ -354,6 +384,23 @@ class Problem:
         else:
             correct += (logits.argmax(-1) == labels).sum()
             top5 += in_top5(logits, labels)
+
+    @torch.enable_grad()
+    def summed_gradient(self, x: Tensor, batches: Iterable[tuple[Tensor, Tensor]]) -> tuple[Tensor, float]:
+        """Return the gradient at x of the summed loss that `evaluate` gives, and the number of its terms."""
+        self.look_at(x)
+        self._set_training(False)
+        total, terms = torch.zeros_like(x), x.new_zeros((), dtype=torch.float64)
+        is_recurrent = any(isinstance(each, nn.RNNBase) for each in self.model.modules())
+        # cuDNN's recurrent layers have no backward pass in evaluation mode.
+        with torch.backends.cudnn.flags(enabled=False) if is_recurrent else contextlib.nullcontext():
+            for inputs, labels in batches:
+                terms += size(labels)
+                if (loss := self._summed_loss(self._logits(inputs, self.model), labels)).requires_grad:
+                    pieces = autograd_graph.gradients(loss, self.parameters, autograd_graph.has_own_backward(loss))
+                    for view, piece in zip(self.views(total), pieces, strict=True):
+                        view.add_(0 if piece is None else piece)
+        return total, float(terms)
 
     def _summed_loss(self, outputs: Outputs, labels: Tensor) -> Tensor:
         """Return the loss that evaluations report, in float64."""
@@ -415,6 +462,12 @@ class Problem:
 
     def _generator_state(self) -> Tensor:
         return torch.cuda.get_rng_state(self.device) if self.device.type == "cuda" else torch.get_rng_state()
+
+
+def _mean_of_term(term: object) -> Tensor:
+    if not isinstance(term, Tensor):
+        raise RunFailedError(f"gradient(x, plus=(term, ...)): the term must return a tensor, but returns {term!r}")
+    return term.mean()
 
 
 def copied(buffers: dict[str, Tensor]) -> dict[str, Tensor]:

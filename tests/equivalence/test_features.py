@@ -22,11 +22,11 @@ FORMS = {
 
 
 class Featured(nn.Module):
-    def __init__(self, classes, form="tuple", norm=False):
+    def __init__(self, classes, form="tuple", norm=False, hidden=(6,)):
         super().__init__()
-        middle = [nn.BatchNorm1d(6), nn.Dropout(0.2)] if norm else []
-        self.body = nn.Sequential(nn.Flatten(), nn.Linear(64, 6), *middle, nn.Tanh())
-        self.head = nn.Linear(6, classes)
+        middle = [nn.BatchNorm1d(*hidden), nn.Dropout(0.2)] if norm else []
+        self.body = nn.Sequential(nn.Flatten(), nn.Linear(64, *hidden), *middle, nn.Tanh())
+        self.head = nn.Linear(*hidden, classes)
         self.form = form
 
     def forward(self, images):

@@ -21,6 +21,7 @@ from distsgd.core.vectors import as_it_is
 from distsgd.runner.data.dataset import Batches
 from distsgd.runner.problems.problem import copied
 from distsgd.runner.simulator.gradients.backend import Backend
+from distsgd.runner.simulator.gradients.loop import Loop
 from distsgd.runner.simulator.gradients.replicas import Replicas
 from distsgd.runner.simulator.gradients.team import Process, Team
 
@@ -37,6 +38,9 @@ class Source:
     def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int) -> Work:
         """Request a gradient at x on each GPU in `ranks`, for mini-batch number `draw` of worker `slot`."""
         raise NotImplementedError
+
+    def add(self, work: Work, plus: tuple[Any, ...]) -> None:
+        """Add a method's term to the loss of a gradient that has just been requested."""
 
     def forget(self, ranks: Sequence[int]) -> None:
         """Cancel the requests of these ranks."""
@@ -83,6 +87,7 @@ class _Job:
     process: Process
     draw: int
     done: tuple[Tensor, Vector] | None = None
+    plus: tuple[Any, ...] | None = None
 
 
 @dataclass(slots=True)
@@ -116,6 +121,10 @@ class Pool(Source):
         self.waiting += jobs
         return _WorkerJobs(self, jobs)
 
+    def add(self, work: Any, plus: tuple[Any, ...]) -> None:
+        for job in work.jobs:
+            job.plus = tuple(as_it_is(each) if isinstance(each, Tensor) else each for each in plus)
+
     def forget(self, ranks: Sequence[int]) -> None:
         self.waiting = [job for job in self.waiting if job.process.rank not in ranks]
 
@@ -144,5 +153,6 @@ class Pool(Source):
     def _drain(self, queue: deque[list[_Job] | None]) -> None:
         while jobs := queue.popleft():
             team, draws = Team([job.process for job in jobs]), [job.draw for job in jobs]
-            for job, done in zip(jobs, self.backend.separately([job.x for job in jobs], team, draws), strict=True):
+            backend = Loop([job.plus for job in jobs]) if any(job.plus for job in jobs) else self.backend
+            for job, done in zip(jobs, backend.separately([job.x for job in jobs], team, draws), strict=True):
                 job.done = done
