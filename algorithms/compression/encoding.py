@@ -1,9 +1,11 @@
 """Encode and decode vectors, and average them with compressed messages.
 
-Both runtimes send and count exactly the bytes that `encode` returns. A mean has two phases, and both are compressed:
-each worker gathers one slice of all vectors, then sends that slice's mean to everyone. torchft does the same; with
-feedback in both phases it is DoubleSqueeze (Tang et al., ICML 2019, arXiv:1905.05957). A mean in the background cannot
-start a second phase, so each worker sends its whole vector to all others, as in Streaming DiLoCo.
+Both runtimes send the tensors that `encode` returns. They count their bytes, or the `share` of a user's encoding.
+
+A mean has two phases, and both are compressed: each worker gathers one slice of all vectors, then sends that slice's
+mean to everyone. torchft does the same; with feedback in both phases it is DoubleSqueeze (Tang et al., ICML 2019,
+arXiv:1905.05957). A mean in the background cannot start a second phase, so each worker sends its whole vector to all
+others, as in Streaming DiLoCo.
 
 Real processes send a long vector in pieces, and encode the next piece while the last ones travel.
 
@@ -25,6 +27,7 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.compression.coder import CodedPhases, Coder, Phases
+from distsgd.algorithms.compression.declared import declare
 from distsgd.algorithms.compression.pieces import Kept, Room, Rows, Sliced, cut
 from distsgd.algorithms.worker import Group, Handle, Payload, Vector, Worker
 
@@ -109,7 +112,19 @@ class Encoding(Compression):
     @property
     @abstractmethod
     def share(self) -> float:
-        """The approximate size of a message, as a fraction of the float32 vector."""
+        """The size of a message, as a fraction of the float32 vector."""
+
+    @property
+    def declares_size(self) -> bool:
+        """Whether `share` is a user's. The built-in encodings pack their bits, and their `share` omits the padding."""
+        return not next(each for each in type(self).__mro__ if "share" in vars(each)).__module__.startswith("distsgd.")
+
+    def message(self, sent: Sequence[Tensor], row: int, values: int) -> Payload:
+        """Return a row of what `encode` has made of so many values."""
+        parts = tuple(each[row] for each in sent)
+        if self.declares_size:
+            declare(parts, self.share * values * torch.float32.itemsize)
+        return parts
 
     @abstractmethod
     def encode(self, rows: Tensor, stream: Random) -> tuple[Tensor, ...]:
@@ -153,12 +168,12 @@ class Encoding(Compression):
         pieces, ahead = self._messages(x, count, length, most)
 
         def send_slices(columns: slice) -> Swap:
-            sent = phases.slices(columns)
-            return swap(worker, {j: tuple(each[i] for each in sent) for i, j in enumerate(ranks)}, at_once=ahead > 0)
+            sent, values = phases.slices(columns), columns.stop - columns.start
+            return swap(worker, {j: self.message(sent, i, values) for i, j in enumerate(ranks)}, at_once=ahead > 0)
 
         def send_mean(columns: slice, received: Sequence[Tensor]) -> Swap:
-            sent = phases.mean(columns, received)
-            return swap(worker, dict.fromkeys(ranks, tuple(each[0] for each in sent)), at_once=ahead > 0)
+            message = self.message(phases.mean(columns, received), 0, columns.stop - columns.start)
+            return swap(worker, dict.fromkeys(ranks, message), at_once=ahead > 0)
 
         slices_due, means_due = deque[Swap](), deque[Swap]()
         for turn in range(len(pieces) + 2 * ahead):

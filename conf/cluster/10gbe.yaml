@@ -25,7 +25,8 @@ add_bandwidth: null        # bytes per second that a node adds up in a textbook 
 reduction_link: null       # replaces inter for all-reduces, whose software overhead may differ; null: use inter
 compute:
   _target_: distsgd.runner.cluster.compute.Compute
-  seconds: 0.005           # the mean time per mini-batch on one GPU; cost.seconds_per_gradient overrides it
+  seconds: auto            # the mean time per mini-batch of any size on one GPU; auto: 5 ms for every 32 samples.
+                           # cost.seconds_per_gradient overrides it
   distribution: constant   # constant | lognormal
   sigma: 0.1               # for lognormal: the standard deviation of log(time)
   trace: null              # replay the compute times in a run's folder or rank-*.jsonl, in a loop; GPU r replays

@@ -6,3 +6,4 @@ of: BERT-Large on H200 (fp16)
 message_bytes: 1340567552  # 4 bytes per parameter
 seconds_per_gradient: 0.04571
 network: {_target_: distsgd.models.gpt, shape: [512], classes: 30522, layers: 24, heads: 16, width: 1024}  # similar shapes
+compress_on: gpu

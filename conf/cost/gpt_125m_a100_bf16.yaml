@@ -6,3 +6,4 @@ of: GPT 125M on A100 (bf16)
 message_bytes: 501245952  # 4 bytes per parameter
 seconds_per_gradient: 0.4624
 network: {_target_: distsgd.models.gpt, shape: [2048], classes: 50368, layers: 12, heads: 12, width: 768}
+compress_on: gpu

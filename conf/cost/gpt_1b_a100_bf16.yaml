@@ -6,3 +6,4 @@ of: GPT 1.3B on A100 (bf16)
 message_bytes: 5263802368  # 4 bytes per parameter
 seconds_per_gradient: 1.398
 network: {_target_: distsgd.models.gpt, shape: [2048], classes: 50368, layers: 24, heads: 16, width: 2048}
+compress_on: gpu

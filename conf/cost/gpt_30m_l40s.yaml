@@ -9,6 +9,6 @@ overlap_backward: true     # all-reduce the gradient in buckets during the backw
 backward_share: 0.6667     # an assumption, as in cost=resnet50_v100
 bucket_bytes: 26214400     # the default of torch's DDP
 first_bucket_bytes: 1048576
-compress_on: null          # charge the time to compress: cpu (measured) | gpu (an estimate); null: it takes no time
+compress_on: gpu           # charge the time to compress: cpu (measured) | gpu (an estimate); null: it takes no time
 compress_bandwidth: null   # your own speed: uncompressed bytes per second in a mean of two workers; null: built in
 gpu_memory_bandwidth: 1.5e+12 # bytes per second, for compress_on=gpu; about that of an A100

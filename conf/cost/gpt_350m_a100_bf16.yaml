@@ -6,3 +6,4 @@ of: GPT 350M on A100 (bf16)
 message_bytes: 1423941632  # 4 bytes per parameter
 seconds_per_gradient: 1.115
 network: {_target_: distsgd.models.gpt, shape: [2048], classes: 50368, layers: 24, heads: 16, width: 1024}
+compress_on: gpu

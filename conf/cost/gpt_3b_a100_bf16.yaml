@@ -6,3 +6,4 @@ of: GPT 2.7B on A100 (bf16)
 message_bytes: 10607349760  # 4 bytes per parameter
 seconds_per_gradient: 1.894
 network: {_target_: distsgd.models.gpt, shape: [2048], classes: 50368, layers: 32, heads: 20, width: 2560}
+compress_on: gpu

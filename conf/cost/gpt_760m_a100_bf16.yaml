@@ -6,3 +6,4 @@ of: GPT 760M on A100 (bf16)
 message_bytes: 3041882112  # 4 bytes per parameter
 seconds_per_gradient: 1.515
 network: {_target_: distsgd.models.gpt, shape: [2048], classes: 50368, layers: 24, heads: 12, width: 1536}
+compress_on: gpu

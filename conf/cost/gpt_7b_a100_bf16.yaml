@@ -6,3 +6,4 @@ of: GPT 6.7B on A100 (bf16)
 message_bytes: 26635436032  # 4 bytes per parameter
 seconds_per_gradient: 2.648
 network: {_target_: distsgd.models.gpt, shape: [2048], classes: 50368, layers: 32, heads: 32, width: 4096}
+compress_on: gpu

@@ -6,3 +6,4 @@ of: ResNet-18 for CIFAR-10 on A100 (fp16)
 message_bytes: 44695848  # 4 bytes per parameter
 seconds_per_gradient: 0.002773
 network: {_target_: distsgd.models.resnet18_cifar, shape: [3, 32, 32], classes: 10}
+compress_on: gpu

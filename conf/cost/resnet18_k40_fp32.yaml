@@ -6,3 +6,4 @@ of: ResNet-18 on K40 (fp32)
 message_bytes: 46758048  # 4 bytes per parameter
 seconds_per_gradient: 0.3366
 network: {_target_: distsgd.models.resnet18, shape: [3, 224, 224], classes: 1000}
+compress_on: gpu

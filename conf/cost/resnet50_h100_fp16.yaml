@@ -6,3 +6,4 @@ of: ResNet-50 on H100 (fp16)
 message_bytes: 102228128  # 4 bytes per parameter
 seconds_per_gradient: 0.01147
 network: {_target_: distsgd.models.resnet50, shape: [3, 224, 224], classes: 1000}
+compress_on: gpu

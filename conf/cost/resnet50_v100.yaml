@@ -10,6 +10,6 @@ overlap_backward: true     # today's DDP; false for the systems of 2018 and 2019
 backward_share: 0.6667     # an assumption: the backward pass does twice the work of the forward pass
 bucket_bytes: 26214400     # the default of torch's DDP
 first_bucket_bytes: 1048576
-compress_on: null          # charge the time to compress: cpu (measured) | gpu (an estimate); null: it takes no time
+compress_on: gpu           # charge the time to compress: cpu (measured) | gpu (an estimate); null: it takes no time
 compress_bandwidth: null   # your own speed: uncompressed bytes per second in a mean of two workers; null: built in
 gpu_memory_bandwidth: 1.5e+12 # bytes per second, for compress_on=gpu; about that of an A100

@@ -8,3 +8,4 @@ message_bytes: 102228128  # 4 bytes per parameter
 seconds_per_gradient: 0.31
 network: {_target_: distsgd.models.resnet50, shape: [3, 224, 224], classes: 1000}
 overlap_backward: false   # the all-reduce begins after the optimizer's step
+compress_on: gpu

@@ -52,7 +52,7 @@ class EarlyChange:
     def __init__(self, encoding: Encoding, worker: Worker, x: Sliced, since: Vector | float) -> None:
         change, self._since, self._whole = Change(since, x), since, slice(0, len(x))
         self._like = torch.empty((), dtype=change.dtype, device=x.device).expand(len(x))  # it holds no memory
-        self._coder = Coder(encoding, worker, self._like, 1)
+        self._encoding, self._coder = encoding, Coder(encoding, worker, self._like, 1)
 
     def feed_back(self, memory: Memory, room: Room) -> None:
         """Let the message carry what earlier ones have left out, and keep what it leaves out itself."""
@@ -61,7 +61,7 @@ class EarlyChange:
     def encoded(self, x: Sliced) -> Payload:
         """Return the message. This object keeps neither x nor the message, so both can be freed."""
         change = Change(self._since, x)
-        return tuple(part[0] for part in self._coder.encoded(lambda piece: change[piece][None], self._whole))
+        return self._encoding.message(self._coder.encoded(lambda piece: change[piece][None], self._whole), 0, len(x))
 
     def mean(self, payloads: Mapping[int, Payload]) -> Vector:
         mean = self._like.new_empty(len(self._like))

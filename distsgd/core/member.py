@@ -10,6 +10,7 @@ from typing import Any, ClassVar, NamedTuple, Protocol, TypeVar, cast
 
 import torch
 
+from distsgd.algorithms.compression.declared import counted_bytes
 from distsgd.algorithms.compression.encoding import Compression, Encoding, Memory, Nothing, swap
 from distsgd.algorithms.compression.pieces import Change, Kept
 from distsgd.algorithms.topology import Graph, Mixing
@@ -475,7 +476,8 @@ class Member(ABC):
     def compressed(self, x: Vector) -> Payload:
         if not isinstance(x, torch.Tensor):  # a timing-only run
             return (x[: math.ceil(self._encoding.share * x.numel())],)
-        return tuple(part[0] for part in self._encoding.encode(x[None], self.random("compression", self.progress)))
+        sent = self._encoding.encode(x[None], self.random("compression", self.progress))
+        return self._encoding.message(sent, 0, x.numel())
 
     def expanded(self, payload: Payload, like: Vector) -> Vector:
         if not isinstance(like, torch.Tensor):
@@ -525,4 +527,4 @@ def share_of(part: object, whole_bytes: int) -> float:
     """Return the size of a message's part as a fraction of an iterate. A scalar counts as 0."""
     if isinstance(part, StandIn):
         return part.share
-    return part.nbytes / whole_bytes if isinstance(part, torch.Tensor) else 0.0
+    return counted_bytes(part) / whole_bytes if isinstance(part, torch.Tensor) else 0.0

@@ -5,6 +5,7 @@ from pathlib import Path
 
 from torch import Tensor
 
+from distsgd.algorithms.compression.declared import counted_as
 from distsgd.algorithms.worker import Payload, Vector
 from distsgd.core.torch_shortcuts import lazy_copy, version
 from distsgd.errors import RunFailedError
@@ -18,7 +19,7 @@ def as_it_is(x: Vector) -> Vector:
 
 
 def snapshot(payload: Payload) -> Payload:
-    return tuple([lazy_copy(part) if isinstance(part, Tensor) else part for part in payload])
+    return tuple([counted_as(lazy_copy(part), part) if isinstance(part, Tensor) else part for part in payload])
 
 
 def refuse_changed(x: Vector, since: int, call: str = "gradient") -> None:

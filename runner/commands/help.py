@@ -38,7 +38,7 @@ A SLURM cluster (launcher=slurm, the default where sbatch is found): submits the
 A virtual cluster (launcher=simulated): real gradients and simulated time, in one process
   cluster=cloud_10g       links and compute: cluster.inter.bandwidth=5e8  cluster.compute.slow='{3: 2.0}'
   cost=resnet50_v100_fp32 use another model's compute time and message size; cost.overlap_backward=false
-  cost.compress_on=gpu    charge the time to compress: cpu (measured) or gpu (an estimate)
+  cost.compress_on=cpu    the time to compress: cpu (measured), gpu (an estimate, as in a GPU's cost) or null
   failures.plan='[{worker: 3, dies_at_s: 12, returns_at_s: 20}]'  failures.timeout_s=60
   problem=none            simulate only the time, on any number of nodes; needs a cost
   problem.batched=false   train one worker at a time: slower, but with the bits of real processes

@@ -1,5 +1,7 @@
 """Build a run's compression, and check that it suits the messages of the method."""
 
+import math
+from random import Random
 from typing import TYPE_CHECKING
 
 from distsgd.core.conf.build import build
@@ -31,3 +33,19 @@ def make_compression(config: Config, algorithm: object) -> "Compression | None":
         problem = "needs the shapes of the layers, which a plan or problem=none only knows from cost.network"
         raise ConfigError("compression", name, problem, "choose a cost that has one, or use e.g. int8 or top_k")
     return compression
+
+
+def has_other_size(compression: "Compression | None") -> bool:
+    """Return whether a user's encoding declares a size that is over 1 % off that of its tensors."""
+    import torch
+
+    from distsgd.algorithms.compression.encoding import Encoding
+
+    if not (isinstance(compression, Encoding) and compression.declares_size):
+        return False
+    rows = torch.randn(1, 4096 + -4096 % compression.block, generator=torch.Generator().manual_seed(0))
+    try:
+        real = sum(part.nbytes for part in compression.encode(rows, Random(0)))
+    except Exception:  # it may need rows of the model's length. Other mistakes show in the run
+        return True
+    return not math.isclose(real, compression.share * rows.nbytes, rel_tol=0.01)

@@ -90,6 +90,8 @@ class _Slurm(Rules):
 class _Emulated(Rules):
     def resolve_settings(self, config: Config) -> None:
         _require_cluster(config)
+        if config.cost.get("compress_on") and "cost.compress_on" not in config.typed:  # these processes really compress
+            config["cost"]["compress_on"] = None
         super().resolve_settings(config)
 
     def resolve_device(self, config: Config) -> None:

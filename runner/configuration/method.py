@@ -5,10 +5,11 @@ from typing import TYPE_CHECKING
 from distsgd.core.conf.build import as_config_error
 from distsgd.core.conf.checks import check_offload, momentum_problem, optimizer_steps
 from distsgd.core.survival import check_survives, check_workers, goes_on, gossips, methods_in
-from distsgd.runner.configuration.compressing import make_compression
+from distsgd.runner.configuration.compressing import has_other_size, make_compression
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.inherited import drop_unused_method_settings
 from distsgd.runner.errors import ConfigError, require
+from distsgd.runner.settings import corrections
 from distsgd.runner.settings.identity import chosen
 from distsgd.runner.settings.schema import Config
 
@@ -20,7 +21,9 @@ def resolve_method(config: Config) -> None:
     """Build and check the method, and fill in `asynchronous`, `servers` and `evaluated_model`."""
     drop_unused_method_settings(config)
     algorithm, name = make_algorithm(config), chosen(config, "algorithm")
-    is_compressed = make_compression(config, algorithm) is not None
+    is_compressed = (compression := make_compression(config, algorithm)) is not None
+    if not config.timing_only and has_other_size(compression):
+        corrections.add(config, ["declared_size"])
     _check_optimizer(config, algorithm, name)
     if config.offload:
         check_offload(algorithm, name)

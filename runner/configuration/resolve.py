@@ -30,7 +30,7 @@ from distsgd.runner.configuration.method import resolve_method
 from distsgd.runner.data.files import note, notes
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.runs.folder import check_writable, run_folder
-from distsgd.runner.settings.config import check_target, iterations, scaled_lr, select
+from distsgd.runner.settings.config import check_target, fill_gradient_time, iterations, scaled_lr, select
 from distsgd.runner.settings.identity import chosen
 from distsgd.runner.settings.schema import Composed, Config
 
@@ -173,6 +173,7 @@ def _resolve_batches(config: Config, dataset: "Dataset | None") -> int:
     samples = config.problem.train_samples if dataset is None else dataset.train_size
     fill(config, batch_size=max(1, min(32, samples // (8 * config.ranks))))
     config.optimizer["lr"] = scaled_lr(config)
+    fill_gradient_time(config)
     if dataset is None:
         return make.iterations_per_epoch(config)
     if config.batch_size % (parts := config.problem.accumulate):

@@ -18,8 +18,8 @@ NOTE = (
     "best score that both reach? Times between evaluations are interpolated."
 )
 UNKNOWN = (
-    "A run has no speed-up if no run with nodes=1 has its data, model and length, or if the first evaluation came "
-    "too late (set evaluation.every_steps)."
+    "A run has no speed-up if no run with nodes=1 has its data, model, length and modelled time per sample, or if "
+    "the first evaluation came too late (set evaluation.every_steps)."
 )
 
 
@@ -37,14 +37,14 @@ def speedups(runs: Sequence[Run]) -> list[float | None]:
     curves = [_curve(run) if _task(run) in alone else [] for run in runs]
 
     @cache  # many runs of a sweep share a baseline
-    def baseline(task: Key, preferred: Key) -> Heights:
-        candidates = [index for index in alone[task] if curves[index]]
+    def baseline(task: Key, preferred: Key, sample_s: float | None) -> Heights:
+        candidates = [index for index in alone[task] if curves[index] and runs[index].seconds_per_sample == sample_s]
         for key, value in zip(_PREFERRED, preferred, strict=True):
             candidates = [index for index in candidates if runs[index].values.get(key) == value] or candidates
         return max((curves[index] for index in candidates), key=_best, default=[])
 
     return [
-        speedup(curve, baseline(_task(run), tuple(map(run.values.get, _PREFERRED))))
+        speedup(curve, baseline(_task(run), tuple(map(run.values.get, _PREFERRED)), run.seconds_per_sample))
         for curve, run in zip(curves, runs, strict=True)
     ]
 

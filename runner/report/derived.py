@@ -158,10 +158,18 @@ def with_scaling(frame: Frame, settings: Sequence[str]) -> Frame:
         smallest = grouped((row for row in series if row["workers"] == fewest), _SIZE)
         has_others = any(row["workers"] > fewest for row in series)  # a single size has nothing to compare with
         for row in series if has_others else ():
-            if reference := [each["samples_per_s"] for each in _reference(row, [*smallest.values()])]:
+            sizes = [seeds for seeds in smallest.values() if _computes_alike(row, seeds[0])]
+            if reference := [each["samples_per_s"] for each in _reference(row, sizes)]:
                 row["speedup"] = row["samples_per_s"] * len(reference) / sum(reference)
                 row["scaling_efficiency"] = row["speedup"] * fewest / row["workers"]
     return rows
+
+
+def _computes_alike(row: Row, other: Row) -> bool:
+    """Return False if the same modelled time stands for batches of different sizes."""
+    if row.get("batch_size") == other.get("batch_size") or not (row.get("run") and other.get("run")):
+        return True
+    return bool(row["run"].seconds_per_sample == other["run"].seconds_per_sample)
 
 
 def _reference(row: Row, candidates: list[list[Row]]) -> list[Row]:

@@ -93,6 +93,13 @@ class Run:
             found.pop("optimizer.reference_lr", None)
         return found | {key: self.values[key] for key in _SUMMARISED if self.values.get(key) is not None}
 
+    @cached_property
+    def seconds_per_sample(self) -> float | None:
+        """The modelled time to compute, per sample. None if the time is measured."""
+        seconds = self.settings.get("cost.seconds_per_gradient") or self.settings.get("cluster.compute.seconds")
+        batch = self.values.get("batch_size")
+        return round(seconds / batch, 12) if isinstance(seconds, int | float) and batch else None
+
     def key_for(self, name: str) -> str:
         """Return the key that H, K or tau would set in this run, such as algorithm.period. Other names stay."""
         keys = letters.keys_called(name, self._keys, self._method) if name in letters.PERIODS else []

@@ -64,6 +64,8 @@ AT_LEAST = {
     "cluster.gpus_per_node": 1,
 }
 MOST_RUNS = 50_000  # of one command
+GRADIENT_TIME = "cluster.compute.seconds"
+USUAL_BATCH, USUAL_GRADIENT_S = 32, 0.005
 STEPS_PER_EPOCH = 10  # of problem=quadratic and problem=consensus
 SHARES = ("evaluation.validation", "problem.label_smoothing")
 
@@ -144,6 +146,7 @@ def checked(config: Composed, typed: Sequence[str] = ()) -> Composed:
         require(every_s > 0, "checkpoint_every_s", every_s, "must be a positive number of seconds", remedy)
     every = config.evaluation.every
     _check_positive("evaluation.every", every, "must be a positive number of epochs, such as 2 or 0.25")
+    fill_gradient_time(config)
     if applied := corrections.concerning(config):
         config["corrections"] = applied
     return config
@@ -176,6 +179,19 @@ def time_as_for(config: Settings) -> str | None:
     cost = config.cost
     modelled = cost.get("message_bytes") is not None or cost.get("seconds_per_gradient") is not None
     return cost.get("of") or ("work of a given cost" if modelled else None)
+
+
+def default_gradient_s(config: Settings) -> float | None:
+    """Return what cluster.compute.seconds=auto stands for, or None while the batch size is open."""
+    if config.is_analytic or select(config, "cost.seconds_per_gradient") is not None:  # no samples, or no effect
+        return USUAL_GRADIENT_S
+    return config["batch_size"] and round(USUAL_GRADIENT_S * config["batch_size"] / USUAL_BATCH, 12)
+
+
+def fill_gradient_time(config: Settings) -> None:
+    """Replace cluster.compute.seconds=auto with its number, if that is known by now."""
+    if select(config, GRADIENT_TIME) == "auto":
+        config["cluster"]["compute"]["seconds"] = default_gradient_s(config) or "auto"
 
 
 def iterations(config: Settings, per_epoch: int) -> int:

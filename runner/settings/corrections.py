@@ -137,6 +137,7 @@ OF_MODEL = {
     "copied_model": "the simulator trained a copy of the model, which lacked its hooks or closures",
     "shared_generators": "virtual workers shared a random generator that each real process has for itself",
     "scored_batches": "the model's scores depend on their batches, and the simulator had others than real processes",
+    "declared_size": "the bytes of the compression's tensors were counted, and not its share",
 }
 """These depend on the model or on a user's method, and are found when they are tried before the launch."""
 

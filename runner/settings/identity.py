@@ -18,7 +18,7 @@ from distsgd.core.conf.declarations import declared
 from distsgd.core.conf.yaml_files import read_yaml
 from distsgd.core.graphs import naming
 from distsgd.errors import as_typed
-from distsgd.runner.settings.config import RATES, TUNE, follows_rule
+from distsgd.runner.settings.config import GRADIENT_TIME, RATES, TUNE, default_gradient_s, follows_rule
 from distsgd.runner.settings.corrections import OF_READING
 from distsgd.runner.settings.schema import Settings
 from distsgd.runner.settings.setting import Setting
@@ -286,6 +286,9 @@ def settings_told(config: Settings) -> list[str]:
             changed["optimizer.lr"] = lr
         if group not in ("algorithm", "compression"):
             changed |= _changed_in(config, group)
+    seconds = None if GRADIENT_TIME in config.typed else changed.get(GRADIENT_TIME)
+    if seconds and seconds in ("auto", default_gradient_s(config)):
+        hidden.add(GRADIENT_TIME)  # it follows from the batch size
     hidden.add("tuning.key")
     for tuned in _chosen_by_search(config):
         if tuned in RATES:

@@ -121,7 +121,7 @@ def compare_runs(machine, folder, line):
         "algorithm=fedavg clients=6 algorithm.period=2 optimizer=plain_sgd optimizer.weight_decay=0",
         "algorithm=allreduce gpus_per_node=2",
         "algorithm=adpsgd nodes=4",
-        "algorithm=sgp failures.plan=[{worker:1,dies_at_s:0.007,returns_at_s:0.017}]",
+        "algorithm=sgp cluster.compute.seconds=0.005 failures.plan=[{worker:1,dies_at_s:0.007,returns_at_s:0.017}]",
     ],
 )
 def test_a_run_follows_its_schedule_and_draws_new_batches_and_masks(machines, tmp_path, line):

@@ -13,7 +13,7 @@ from distsgd.runner.training.components import assemble
 
 STILL = ("optimizer=sgd", "optimizer.lr=1e-30", "optimizer.weight_decay=0", "schedule=constant", "epochs=1")
 SLOWMO = ("algorithm=slowmo_osgp", "algorithm.slow_lr=1", "algorithm.slow_momentum=0", "algorithm.period=5")
-SLOW_LINKS = ("cluster.inter.latency_s=0.012", "cluster.compute.slow={1: 1.7}")  # a gradient takes 5 ms
+SLOW_LINKS = ("cluster.inter.latency_s=0.012", "cluster.compute.seconds=0.005", "cluster.compute.slow={1: 1.7}")
 
 
 def still(overlap: int, merge: str, topology: str, workers: int, steps: int, *more: str) -> Config:

@@ -26,7 +26,8 @@ from distsgd.runner.simulator.run import simulate
 FILE = Path(__file__).with_name("loss_curves.json")
 BASE = (
     "launcher=simulated launcher.threads=1 device=cpu nodes=4 gpus_per_node=1 problem.dtype=float64 model.hidden=[4] "
-    "batch_size=8 steps=24 evaluation.every_steps=8 evaluation.train_samples=8 optimizer.lr=0.02"
+    "batch_size=8 steps=24 evaluation.every_steps=8 evaluation.train_samples=8 optimizer.lr=0.02 "
+    "cluster.compute.seconds=0.005"
 )
 SWITCHES = "allreduce_then_sgp", "post_local_sgd", "allreduce_then_diloco", "allreduce_then_noloco"
 SOON = {  # these make switches and the ends of long blocks happen within the run

@@ -33,7 +33,9 @@ def upgraded(line: Sequence[str]) -> list[str]:
     """Add the settings with which CHANGELOG.md says that a command finds its earlier run."""
     words = [*line, *(DEFAULTS[word] for word in line if word in DEFAULTS)]
     if "launcher=simulated" in line and not any(word.startswith("cluster=") for word in line):
-        words.append("cluster=10gbe")
+        words.append("gpus_per_node=8")
+    if "launcher=simulated" in line:
+        words.append("cluster.compute.seconds=0.005")
     return words
 
 
@@ -132,6 +134,7 @@ def test_an_interrupted_run_of_it_goes_on(name: str, record: dict[str, Any]) -> 
 @pytest.mark.parametrize("name", ["own", "own, virtual"])
 def test_a_users_own_files_run_as_they_did(name: str, record: dict[str, Any]) -> None:
     [before] = [run for run in runs() if str(run) in record["runs"][name]]
-    said(run_experiment.main, *upgraded(RUNS[name]), "results_dir=again", "problem.batched=false")  # as the changelog says
+    line = *upgraded(RUNS[name]), "problem.batched=false"  # as the changelog says
+    said(run_experiment.main, *line, "results_dir=again")
     [now] = Path("again").glob("runs/*/*/config.yaml")
     assert told_then(now.parent) == told_then(before)

@@ -41,12 +41,13 @@ def records(results):
 @pytest.mark.parametrize("name", LINES)
 def test_a_stopped_simulation_ends_as_the_finished_one(name):
     finished, stopped = (results_of(name, state) for state in ("finished", "stopped"))
-    assert "already finished" in said(main, *LINES[name].split(), f"results_dir={finished}")
+    line = *LINES[name].split(), "cluster.compute.seconds=0.005"  # see CHANGELOG.md
+    assert "already finished" in said(main, *line, f"results_dir={finished}")
     assert saved_step(stopped) > 0
     first = RunFolder(only_run(stopped)).evaluations_file
     first.write_text(first.read_text().replace('"virtual"', '"VIRTUAL"', 1))  # a new start would lose this mark
 
-    said(main, *LINES[name].split(), f"results_dir={stopped}")
+    said(main, *line, f"results_dir={stopped}")
 
     assert '"VIRTUAL"' in first.read_text()
     first.write_text(first.read_text().replace('"VIRTUAL"', '"virtual"'))

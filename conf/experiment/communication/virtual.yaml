@@ -13,3 +13,4 @@ device: cpu
 evaluation:
   every_steps: 20
   own: end
+cost: {compress_on: null}  # these studies time the gradients and the network alone

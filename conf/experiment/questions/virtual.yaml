@@ -18,3 +18,4 @@ dataset: {length: 16, test_samples: 1000}
 model: {layers: 1, heads: 2, width: 32}
 schedule: {warmup_steps: 32}
 evaluation: {every_steps: 40, own: end}
+cost: {compress_on: null}  # these studies time the gradients and the network alone

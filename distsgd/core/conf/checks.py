@@ -3,6 +3,7 @@
 import math
 from collections.abc import Iterable, Mapping
 from functools import partial
+from numbers import Real
 from typing import TYPE_CHECKING
 
 from distsgd.core.survival import methods_in, reuses_memory, sends_early
@@ -49,8 +50,12 @@ def check_compression(compression: "Compression", algorithm: object, workers: in
         raise refusal(f"cannot compress {sent}, which {method} sends", f"use bfloat16, int8, int4{others}")
     if "early changes" in sends:
         require(not compression.feedback, "compression.feedback", True, f"{method} has no error feedback", "use false")
+    share = getattr(compression, "share", 0.0)
+    if getattr(compression, "declares_size", False) and not (isinstance(share, Real) and 0 <= share < math.inf):
+        remedy = "set it to a message's size over that of the float32 vector, such as 5 / 32"
+        raise refusal(f"its share is {share!r}, and must be a number, 0 or more", remedy)
     sends_to_all = sends_early(algorithm) or compression.sends_to_all
-    if sends_to_all and (share := getattr(compression, "share", 0.0)) * workers >= 2:
+    if sends_to_all and share * workers >= 2:
         problem = f"saves no bytes with {workers} workers, because in {method} each sends to all others"
         or_wait = ", or algorithm.overlap=0" if hasattr(algorithm, "overlap") else ", or compression=none"
         raise refusal(problem, f"use fewer than {math.ceil(2 / share)} workers{or_wait}")

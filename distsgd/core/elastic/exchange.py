@@ -5,6 +5,7 @@ from typing import Any
 
 from torch import Tensor
 
+from distsgd.algorithms.compression.declared import counted_as, counted_bytes
 from distsgd.algorithms.worker import Payload
 from distsgd.core.elastic.membership import Membership
 from distsgd.core.real.wire import Wire
@@ -24,12 +25,12 @@ class Exchanges:
         shares = [self.wire.share(x) for payload in payloads.values() for x in payload if isinstance(x, Tensor)]
         copies = iter(to_host(shares))
         for key, payload in payloads.items():
-            own = [next(copies) if isinstance(x, Tensor) else float(x) for x in payload]
+            own = [counted_as(next(copies), x) if isinstance(x, Tensor) else float(x) for x in payload]
             packed[key] = [*own, *self.wire.padding(x for x in own if isinstance(x, Tensor))]
         for rank, payload in outgoing.items():
             if rank in members:
                 self.membership.links.send(members[rank], ("exchange", number), parts := packed[id(payload)])
-                self.wire.breakdown.bytes_sent += sum(getattr(part, "nbytes", 8) for part in parts)
+                self.wire.breakdown.bytes_sent += sum(counted_bytes(x) if isinstance(x, Tensor) else 8 for x in parts)
         self._awaited.add(number)
         self.membership.exchanges = number  # only now, because a heartbeat must not overtake the messages
 

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, TypeVar, cast
 import torch
 from torch import Tensor
 
+from distsgd.algorithms.compression.declared import counted_as, ratio_of
 from distsgd.algorithms.compression.encoding import Memory
 from distsgd.algorithms.pace import SPEEDS
 from distsgd.algorithms.worker import Group, Payload, Vector
@@ -41,11 +42,12 @@ class Form(NamedTuple):
     length: int
     dtype: torch.dtype
     device: torch.device
+    declared_ratio: float
 
 
 def _forms_of(payload: Payload) -> list[Form | None]:
     """Describe a message without keeping its vectors. None is a number."""
-    return [Form(x.numel(), x.dtype, x.device) if isinstance(x, Tensor) else None for x in payload]
+    return [Form(x.numel(), x.dtype, x.device, ratio_of(x)) if isinstance(x, Tensor) else None for x in payload]
 
 
 def _as_type(piece: Tensor, dtype: torch.dtype) -> Tensor:
@@ -135,13 +137,13 @@ class ElasticTransport:
 
         sizes = [x.nbytes for x in shares]
         dtypes = [x.dtype for x in shares]
-        forms = _forms_of(payload)
+        forms, ratio = _forms_of(payload), ratio_of(payload[0])
 
         def unpacked(row: Tensor) -> list[Tensor]:
             return [_as_type(piece, dtype) for piece, dtype in zip(row.split(sizes), dtypes, strict=True)]
 
         def finish() -> dict[int, Payload]:
-            rows = self._counted(future).rows()
+            rows = self._counted(future, ratio).rows()
             self._note(group, present := self._sharers.common(rows, group.ranks), step)
             return self._assembled({rank: unpacked(rows[rank]) for rank in present}, forms)
 
@@ -236,9 +238,9 @@ class ElasticTransport:
         with self.membership.blocking():
             return self._in_order.result(future)
 
-    def _counted(self, future: Future[tuple[Sum, int]]) -> Sum:
+    def _counted(self, future: Future[tuple[Sum, int]], declared_ratio: float = 1.0) -> Sum:
         result, sent = self._received(lambda: self._result(future))
-        self.worker.breakdown.count_sent(0 if self.local.is_replica else sent)
+        self.worker.breakdown.count_sent(0 if self.local.is_replica else round(sent * declared_ratio))
         return result
 
     def _vote(self, group: Group, says_yes: bool) -> Request[tuple[Group, bool]]:
@@ -275,7 +277,7 @@ class ElasticTransport:
     def _assembled(self, messages: Mapping[int, Sequence[Any]], forms: Sequence[Form | None]) -> dict[int, Payload]:
         """Put messages together from the shares of this worker's processes. Any padding follows the last share."""
         parts = {rank: [*zip(shares, forms, strict=False)] for rank, shares in messages.items()}
-        found = [Share(x, form.length, form.device) for pairs in parts.values() for x, form in pairs if form]
+        found = [Share(counted_as(x, of), of.length, of.device) for pairs in parts.values() for x, of in pairs if of]
         vectors = iter(self.wire.assembled(found))
         return {rank: tuple(next(vectors) if form else share for share, form in pairs) for rank, pairs in parts.items()}
 

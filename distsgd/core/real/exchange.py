@@ -9,6 +9,7 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
+from distsgd.algorithms.compression.declared import counted_as, counted_bytes
 from distsgd.algorithms.worker import Payload
 from distsgd.core.real.driver import Request
 from distsgd.core.real.mesh import Mesh
@@ -78,7 +79,7 @@ class Exchange(Request[dict[int, Payload]]):
         packed = dict(zip(payloads, self._pack([*payloads.values()]), strict=True))
         self.sent = {j: packed[id(payload)] for j, payload in outgoing.items()}
         example = packed.get(id(layout)) or self._pack([layout])[0]
-        self.received = {j: [torch.empty_like(part) for part in example] for j in incoming}
+        self.received = {j: [counted_as(torch.empty_like(part), part) for part in example] for j in incoming}
         self.watched: Future[None] | None = None
         padding = wire.padding(example[: len(example) - (None in self.layout)])  # the scalars get no padding
         operations = [
@@ -92,7 +93,7 @@ class Exchange(Request[dict[int, Payload]]):
         self.receives, self.sends, self.batch = post(operations, wire.mesh)
         held = sum(part.nbytes for parts in packed.values() for part in parts)
         self.unsent = Unsent(self.sends, held, is_over=not incoming)
-        wire.breakdown.bytes_sent += sum(part.nbytes for parts in self.sent.values() for part in [*parts, *padding])
+        wire.breakdown.bytes_sent += sum(counted_bytes(x) for parts in self.sent.values() for x in [*parts, *padding])
 
     def _pack(self, payloads: Sequence[Payload]) -> list[list[Tensor]]:
         """Return each payload's tensors: a copy of this process's share of each vector, then all scalars as float64.
@@ -103,7 +104,7 @@ class Exchange(Request[dict[int, Payload]]):
         is_staged = self.wire.mesh.host_staged and not all(x.is_cpu for x in shares)
         copies, packed = iter(to_host(shares) if is_staged else map(as_it_is, shares)), []
         for payload in payloads:
-            packed.append([next(copies) for part in payload if isinstance(part, Tensor)])
+            packed.append([counted_as(next(copies), part) for part in payload if isinstance(part, Tensor)])
             if scalars := [part for part in payload if not isinstance(part, Tensor)]:
                 packed[-1].append(torch.tensor(scalars, dtype=torch.float64, device="cpu"))
         return packed

@@ -20,6 +20,7 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
+from distsgd.algorithms.compression.declared import counted_as, counted_bytes
 from distsgd.algorithms.worker import Payload
 from distsgd.core.member import Member
 from distsgd.core.real import interfaces
@@ -91,7 +92,7 @@ class Post:
     def _send(self, to: int, channel: int, payload: Payload = ()) -> int:
         """Send a message and return the bytes of its payload."""
         # Gloo reads these later. Another thread frees them, so copy-on-write would be unsafe: see `keep_shared`.
-        vectors = [part.to("cpu", copy=True) for part in payload if isinstance(part, Tensor)]
+        vectors = [counted_as(part.to("cpu", copy=True), part) for part in payload if isinstance(part, Tensor)]
         scalars = [float(part) for part in payload if not isinstance(part, Tensor)]
         lengths = [part.numel() if isinstance(part, Tensor) else -1 for part in payload]
         numbers = [channel, self.host, self.worker.step, len(lengths), *lengths, *scalars]
@@ -104,7 +105,7 @@ class Post:
         self.sending.submit(lambda: [work.wait() for work in works if work is not None])
         with self.changed:
             self.sent += channel > 0
-        return sum(vector.nbytes for vector in vectors) + 8 * len(scalars)
+        return sum(map(counted_bytes, vectors)) + 8 * len(scalars)
 
     def call_hold(self) -> None:
         """Ask all processes to stop their workers for a checkpoint."""

@@ -8,6 +8,7 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
+from distsgd.algorithms.compression.declared import counted_as, counted_bytes
 from distsgd.algorithms.compression.pieces import Rows, pieces_on
 from distsgd.algorithms.worker import Vector
 from distsgd.core.accounting import all_gather_bytes
@@ -57,7 +58,7 @@ class Wire:
 
     def padding(self, parts: Iterable[Tensor]) -> list[Tensor]:
         """Return the zeros that bring a message to its modelled size."""
-        return [] if self.modelled is None else self.modelled.padding(sum(part.nbytes for part in parts))
+        return [] if self.modelled is None else self.modelled.padding(sum(map(counted_bytes, parts)))
 
     def sit_out_pause(self) -> None:
         """Wait for the end of a planned pause. Call this before sending."""
@@ -70,7 +71,7 @@ class Wire:
             return share
         whole = torch.empty(share.numel() * self.mesh.per_worker, dtype=share.dtype, device=share.device)
         dist.all_gather_into_tensor(whole, share, group=self.mesh.inside)
-        self.breakdown.bytes_sent += self.counts_inside * all_gather_bytes(share.nbytes, self.mesh.per_worker)
+        self.breakdown.bytes_sent += self.counts_inside * all_gather_bytes(counted_bytes(share), self.mesh.per_worker)
         return whole[:length]
 
     def assembled(self, shares: Sequence[Share]) -> list[Vector]:
@@ -79,8 +80,10 @@ class Wire:
             vectors = [each.values for each in shares]
         else:
             at_home = from_host([each.values for each in shares], [self.mesh.home(each.device) for each in shares])
-            vectors = [self.gathered(values, each.length) for values, each in zip(at_home, shares, strict=True)]
-        return from_host(vectors, [each.device for each in shares])
+            pairs = zip(at_home, shares, strict=True)
+            vectors = [self.gathered(counted_as(values, each.values), each.length) for values, each in pairs]
+        placed = from_host(vectors, [each.device for each in shares])
+        return [counted_as(x, each.values) for x, each in zip(placed, shares, strict=True)]
 
     def gather_into(self, x: Vector, share: Tensor) -> Vector:
         """Assemble it in x, a piece at a time. The share may be a part of x."""

@@ -7,6 +7,7 @@ from typing import Any
 
 from torch import Tensor
 
+from distsgd.algorithms.compression.declared import ratio_of
 from distsgd.algorithms.worker import Payload
 from distsgd.core.accounting import all_reduce_bytes
 from distsgd.core.member import share_of
@@ -58,6 +59,9 @@ class Hardware:
         """Return the bytes of a vector that each GPU of a worker sends."""
         if isinstance(vector, StandIn):
             return -(-round(vector.share * self.vector_bytes) // self.gpus_per_worker)
+        return round(self._scaled_bytes(vector) * ratio_of(vector))
+
+    def _scaled_bytes(self, vector: Tensor) -> int:
         if vector.nbytes == self.own_bytes:
             return self.share_bytes
         if self.vector_bytes == self.own_bytes:

@@ -92,7 +92,7 @@ def test_a_returning_worker_gets_the_statistics_of_the_others():
     plan = "failures.plan=[{worker: 1, dies_at_s: 0.001, returns_at_s: 0.02}]"
     size = ("dataset=digits", "model=resnet20", "batch_size=8", "device=cpu", "dataset.train_samples=96", "nodes=2")
     typed = (*size, "epochs=1", "algorithm=allreduce", "algorithm.worker=gpu", "launcher=simulated", "cluster=laptop")
-    played = play(configure(*typed, CONTINUE, plan))
+    played = play(configure(*typed, "cluster.compute.seconds=0.005", CONTINUE, plan))
     [kept], [others] = (worker.buffers() for worker in played.workers)
     name = next(name for name in kept if name.endswith("running_mean"))
     apart = (kept[name] - others[name]).norm() / others[name].norm()

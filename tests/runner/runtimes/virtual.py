@@ -23,6 +23,7 @@ PLAIN = (
     *("launcher=simulated", "problem=none", "cost=resnet50_v100", "epochs=1", "batch_size=1"),
     *("cluster.inter.latency_s=0", "cluster.inter.bandwidth=1.0e9", "cluster.intra.latency_s=0"),
     *("cost.overlap_backward=false", "cost.message_bytes=100000000", "cost.seconds_per_gradient=1.0"),
+    "cost.compress_on=null",
 )
 
 
