@@ -16,11 +16,12 @@ gradient is applied to, as in SGP's released code.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import ClassVar, Literal
 
 import torch
 
+from distsgd.algorithms.topology import Phases, Topology
 from distsgd.algorithms.worker import Handle, Payload, Vector, Worker
 
 
@@ -36,7 +37,14 @@ class State:
 
 @dataclass
 class ADPSGD:
-    """The module's docstring gives the update rule."""
+    """The module's docstring gives the update rule.
+
+    Args:
+        random_neighbour: an active worker draws each partner from all its neighbours, as in the paper. Otherwise it
+            takes them in turn, as in SGP's released code.
+    """
+
+    random_neighbour: bool = field(default=False, kw_only=True)
 
     topology: ClassVar[Literal["bipartite"]] = "bipartite"
     synchronous: ClassVar[bool] = False
@@ -48,8 +56,7 @@ class ADPSGD:
             worker.beside(self.reply(worker, s))
         while await worker.has_work():
             if active and s.answer is None:
-                # Advance the graph once per average. If it advanced per step, some pairs might never meet.
-                [peer] = worker.graph.at(s.begun).outgoing[worker.rank]
+                peer = self.partner(worker, s.begun)
                 s.begun += 1
                 s.sent = s.x
                 worker.send(peer, "active", (s.x,))
@@ -67,6 +74,13 @@ class ADPSGD:
         await worker.leave()
         yield s.x  # a passive worker may have been averaged since
 
+    def partner(self, worker: Worker, average: int) -> int:
+        """Return an active worker's partner. If the graph advanced per step, some pairs might never meet."""
+        if self.random_neighbour:
+            return worker.random("neighbour", worker.rank, average).choice(neighbours(worker, average))
+        [peer] = worker.graph.at(average).outgoing[worker.rank]
+        return peer
+
     async def take(self, s: State) -> None:
         """Finish an average on the active worker."""
         assert s.answer is not None
@@ -81,3 +95,12 @@ class ADPSGD:
             worker.send(j, "passive", (s.x,))
             s.x = (s.x + x) / 2
             s.averages += 1
+
+
+def neighbours(worker: Worker, k: int) -> list[int]:
+    """Return the workers that this one meets in one period of the topology that is in use at step k."""
+    graph = worker.graph
+    if isinstance(graph, Phases):
+        graph = next(topology for start, topology in reversed(graph.phases) if start <= k)
+    assert isinstance(graph, Topology)
+    return sorted({peer for slot in graph.slots for peer in slot.outgoing[worker.rank]})

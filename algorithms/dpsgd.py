@@ -26,7 +26,7 @@ class DPSGD(Stepwise):
     """D-PSGD.
 
     Args:
-        order: `adapt_with_combine` (the paper's; unverified) or `adapt_then_combine` (as in the released code of SGP).
+        order: `adapt_with_combine` (the paper's) or `adapt_then_combine` (as in the released code of SGP).
         in_turns: one neighbour sends, and then the other, as in that code. The results are the same, but come later.
         period: H, the steps from one round of gossip to the next. A changing graph advances once per round.
     """

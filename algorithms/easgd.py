@@ -8,9 +8,10 @@ The asynchronous form follows the authors' code. A parameter server holds the ce
 
 With p workers, alpha = beta / p. The velocity v is never reset or sent. EAMSGD needs a local optimizer without
 momentum: torch's Nesterov stores the look-ahead point, so the elastic pull would act on the wrong iterate.
-Jin et al. (arXiv:1611.04581) also exchange the x before the step, with beta = 0.8 and Nesterov momentum (EAMSGD with
-delta = 0.9). Zhang et al.'s EASGD has no momentum. The server computes e from the x it receives and replies with the
-old c. So an exchange takes one round trip, and no other worker can interrupt it.
+Jin et al. (arXiv:1611.04581) use EAMSGD with beta = 0.8, delta = 0.9, and tau = 1 or 10. Their framework takes the
+gradient before the pull, as here, and their Algorithm 2 after it. Zhang et al.'s EASGD has no momentum. The server
+computes e from the x it receives and replies with the old c. So an exchange takes one round trip, and no other worker
+can interrupt it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Switch from one method to another at a given epoch or step.
 
 Post-local SGD (Lin, Stich, Patel, Jaggi, ICLR 2020, arXiv:1808.07217) switches from synchronous SGD to Local SGD.
-Assran et al. (arXiv:1811.10792) switch from AllReduce to SGP after about 30 epochs, according to secondary sources.
+Assran et al. (arXiv:1811.10792) switch from AllReduce to SGP after 30 of their 90 epochs.
 DiLoCo (Douillard et al., arXiv:2311.08105) starts from a pretrained model, and NoLoCo (Kolehmainen et al.,
 arXiv:2506.10911) can too.
 """

@@ -67,7 +67,7 @@ def k_peer_exponential(
 ) -> Iterator[Mixing]:
     """Directed exponential graph, several peers, time-varying. Doubly stochastic; peers=1: `one_peer_exponential`.
 
-    hops="consecutive" (Assran et al. 2019; unverified): with two peers the hops are (2^0, 2^1), then (2^1, 2^2), and so
+    hops="consecutive" (Assran et al. 2019): with two peers the hops are (2^0, 2^1), then (2^1, 2^2), and so
     on. Slot k takes the exponents k, ..., k + peers - 1 modulo L, so that with two peers the last slot joins 2^(L-1)
     with 2^0. From L peers on all slots are equal: the static exponential graph, period 1.
 

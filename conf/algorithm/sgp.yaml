@@ -8,3 +8,5 @@ overlap: 0                 # tau: iterations a message may stay in flight; 0 is 
 merge: arrived             # when to add a message: arrived (as in the paper) | exact (after tau steps, deterministic)
 biased: false              # true: hold the push-sum weight at 1
 rounds: 1                  # rounds of gossip after each step; the graph advances in each
+send_every: 1              # steps from one sending to the next; the paper's tau-OSGP has overlap=tau and send_every=tau
+gossip_first: false        # true: the same training, but evaluations see the models before each gossip

@@ -52,6 +52,8 @@ algorithm/sgp:
   merge: arrived
   biased: false
   rounds: 1
+  send_every: 1
+  gossip_first: false
 topology/bipartite_exponential:
   _target_: algorithms.topologies.bipartite_exponential
 topology/complete:
@@ -292,6 +294,7 @@ cluster/10gbe:
   inter.window_bytes: null
   regions: null
   add_bandwidth: null
+  host_bandwidth: null
 cluster/infiniband_100g:
   gpus_per_node: 8
   inter.latency_s: 2.0e-06
@@ -322,6 +325,7 @@ cluster/infiniband_100g:
   inter.window_bytes: null
   regions: null
   add_bandwidth: null
+  host_bandwidth: null
 cluster/laptop:
   gpus_per_node: 1
   inter.latency_s: 0.0001
@@ -352,6 +356,7 @@ cluster/laptop:
   inter.window_bytes: null
   regions: null
   add_bandwidth: null
+  host_bandwidth: null
 cluster/none: {}
 cluster/nvlink_node:
   gpus_per_node: 8
@@ -383,6 +388,7 @@ cluster/nvlink_node:
   protocol: eager
   regions: null
   add_bandwidth: null
+  host_bandwidth: null
 cost/none:
   _target_: runner.cluster.cost.Cost
   of: null
@@ -425,6 +431,7 @@ algorithm/adpsgd:
   _target_: algorithms.adpsgd.ADPSGD
   worker: node
   budget: shared
+  random_neighbour: false
 algorithm/allreduce_then_sgp:
   _target_: algorithms.switch.Switch
   worker: node
@@ -505,6 +512,7 @@ algorithm/osgp:
   overlap: 1
   merge: arrived
   biased: false
+  send_every: 1
 algorithm/post_local_sgd:
   _target_: algorithms.switch.Switch
   worker: gpu
@@ -697,6 +705,7 @@ cluster/10gbe_gloo:
   inter.window_bytes: null
   regions: null
   add_bandwidth: null
+  host_bandwidth: null
 algorithm/*:
   global_tau: null
   outer_beta2: null
@@ -710,6 +719,9 @@ algorithm/*:
   in_turns: false
   period: 1
   rounds: 1
+  random_neighbour: false
+  send_every: 1
+  gossip_first: false
 topology/*:
   both_ways: false
 optimizer/*:
@@ -1016,6 +1028,7 @@ cluster/*:
   inter.window_bytes: null
   regions: null
   add_bandwidth: null
+  host_bandwidth: null
 cluster/islands_100m:
   gpus_per_node: 8
   inter.latency_s: 0.02
@@ -1045,6 +1058,7 @@ cluster/islands_100m:
   inter.window_bytes: null
   regions: null
   add_bandwidth: null
+  host_bandwidth: null
 cluster/islands_1g:
   gpus_per_node: 8
   inter.latency_s: 0.02
@@ -1074,6 +1088,7 @@ cluster/islands_1g:
   inter.window_bytes: null
   regions: null
   add_bandwidth: null
+  host_bandwidth: null
 cost/*:
   network._target_: models.cifar_cnn
   network.shape:
@@ -1496,6 +1511,7 @@ cluster/aws_regions:
   compute.sleep_low_s: 0.0
   compute.sleep_high_s: 0.3
   add_bandwidth: null
+  host_bandwidth: null
 cluster/cloud_100g:
   gpus_per_node: 8
   inter.latency_s: 2.0e-06
@@ -1525,6 +1541,7 @@ cluster/cloud_100g:
   compute.sleep_low_s: 0.0
   compute.sleep_high_s: 0.3
   add_bandwidth: null
+  host_bandwidth: null
 cluster/cloud_10g:
   gpus_per_node: 1
   inter.latency_s: 5.0e-05
@@ -1554,6 +1571,7 @@ cluster/cloud_10g:
   compute.sleep_low_s: 0.0
   compute.sleep_high_s: 0.3
   add_bandwidth: null
+  host_bandwidth: null
 cluster/cloud_25g:
   gpus_per_node: 1
   inter.latency_s: 5.0e-05
@@ -1583,6 +1601,7 @@ cluster/cloud_25g:
   compute.sleep_low_s: 0.0
   compute.sleep_high_s: 0.3
   add_bandwidth: null
+  host_bandwidth: null
 cluster/home_cable:
   gpus_per_node: 1
   inter.latency_s: 0.02
@@ -1612,6 +1631,7 @@ cluster/home_cable:
   compute.sleep_low_s: 0.0
   compute.sleep_high_s: 0.3
   add_bandwidth: null
+  host_bandwidth: null
 cluster/home_fibre:
   gpus_per_node: 1
   inter.latency_s: 0.01
@@ -1641,6 +1661,7 @@ cluster/home_fibre:
   compute.sleep_low_s: 0.0
   compute.sleep_high_s: 0.3
   add_bandwidth: null
+  host_bandwidth: null
 cluster/sgp_2018:
   gpus_per_node: 8
   inter.latency_s: 5.0e-05
@@ -1670,6 +1691,7 @@ cluster/sgp_2018:
   compute.sleep_ranks: []
   compute.sleep_low_s: 0.0
   compute.sleep_high_s: 0.3
+  host_bandwidth: null
 cluster/titan:
   gpus_per_node: 1
   inter.latency_s: 1.5e-06
@@ -1699,6 +1721,7 @@ cluster/titan:
   compute.sleep_ranks: []
   compute.sleep_low_s: 0.0
   compute.sleep_high_s: 0.3
+  host_bandwidth: null
 cost/resnet18_a100_fp16:
   _target_: runner.cluster.cost.Cost
   of: ResNet-18 on A100 (fp16)
@@ -1963,3 +1986,63 @@ model/mnist_2nn:
   _target_: models.mnist_2nn
 model/mnist_cnn:
   _target_: models.mnist_cnn
+cluster/infiniband_56g:
+  gpus_per_node: 1
+  inter.latency_s: 2.0e-06
+  inter.bandwidth: 7000000000.0
+  inter.efficiency: 1.0
+  inter.loss: 0.0
+  inter.window_bytes: null
+  intra.latency_s: 1.0e-05
+  intra.bandwidth: 100000000000.0
+  intra.efficiency: 1.0
+  intra.loss: 0.0
+  links: []
+  regions: null
+  core_bandwidth: null
+  protocol: eager
+  reduction: ring
+  add_bandwidth: null
+  host_bandwidth: null
+  reduction_link: null
+  compute._target_: runner.cluster.compute.Compute
+  compute.seconds: auto
+  compute.distribution: constant
+  compute.sigma: 0.1
+  compute.trace_sha256: null
+  compute.slow: null
+  compute.transient_probability: 0.0
+  compute.transient_factor: 1.0
+  compute.sleep_ranks: []
+  compute.sleep_low_s: 0.0
+  compute.sleep_high_s: 0.3
+cluster/sgp_2018_infiniband:
+  gpus_per_node: 8
+  inter.latency_s: 2.0e-06
+  inter.bandwidth: 12500000000.0
+  inter.efficiency: 1.0
+  inter.loss: 0.0
+  inter.window_bytes: null
+  intra.latency_s: 1.0e-05
+  intra.bandwidth: 100000000000.0
+  intra.efficiency: 1.0
+  intra.loss: 0.0
+  links: []
+  regions: null
+  core_bandwidth: null
+  protocol: eager
+  reduction: gloo
+  add_bandwidth: null
+  host_bandwidth: null
+  reduction_link: null
+  compute._target_: runner.cluster.compute.Compute
+  compute.seconds: auto
+  compute.distribution: constant
+  compute.sigma: 0.1
+  compute.trace_sha256: null
+  compute.slow: null
+  compute.transient_probability: 0.0
+  compute.transient_factor: 1.0
+  compute.sleep_ranks: []
+  compute.sleep_low_s: 0.0
+  compute.sleep_high_s: 0.3

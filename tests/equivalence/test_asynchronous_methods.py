@@ -5,6 +5,7 @@ and applied, and the messages that were sent and merged.
 """
 
 import copy
+from collections import Counter
 from collections.abc import Callable, Generator
 from functools import cache
 from typing import Any
@@ -32,6 +33,7 @@ METHODS = {
     "eamsgd": ("algorithm=eamsgd", "algorithm.tau=1", "algorithm.budget=equal"),
     "adpsgd": ("algorithm=adpsgd",),
     "adpsgd equal": ("algorithm=adpsgd", "algorithm.budget=equal"),
+    "adpsgd random": ("algorithm=adpsgd", "algorithm.random_neighbour=true"),
     "gossip_pull": ("algorithm=gossip_pull", "algorithm.rounds=3"),
     "gossip_push": ("algorithm=gossip_push", "algorithm.comm_interval=1"),
     "gossip_push 2": ("algorithm=gossip_push", "algorithm.comm_interval=2", "algorithm.budget=equal"),
@@ -331,6 +333,14 @@ def test_the_checks_cover_several_exchanges_in_flight() -> None:
         config = tiny(method, nodes, int(method in CENTRED), launcher="simulated")
         ledger = virtual(method, config, slow, [[1.0, 0.7, 1.3]] * nodes)
         assert ledger.most_under_way >= 2
+
+
+def test_adpsgd_draws_its_partners_evenly_from_all_neighbours() -> None:
+    simulation = Simulation(tiny("adpsgd random", 8, 0, launcher="simulated"), torch.device("cpu"))
+    simulation.close()
+    drawn = [simulation.algorithm.partner(simulation.cluster.workers[0], k) for k in range(800)]
+    assert drawn[:4] * 200 != drawn
+    assert Counter(drawn) == pytest.approx(dict.fromkeys((1, 3, 5, 7), 200), abs=50)  # 4 standard deviations
 
 
 # On processes -------------------------------------------------------------------------------------------------------

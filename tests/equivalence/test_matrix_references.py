@@ -5,6 +5,8 @@ D-PSGD  adapt_with_combine  X <- X W - lr step(G, X)        weight decay at X, b
 SGP     X <- (X - lr step(G(Z), X)) P^T,  w <- P w,  Z = X / w      weight decay at the numerator
 G       its columns no longer than clip_norm
 overlap=tau, merge=exact: what leaves at step k is added at step k + tau
+send_every=tau: only steps 0, tau, 2 tau, ... send, and the graph advances with them
+gossip_first: the iterates are those after the step and before its gossip
 """
 
 from collections.abc import Callable
@@ -31,19 +33,20 @@ def dpsgd(reference: Reference, order: str) -> Tensor:
     return torch.stack(iterates)
 
 
-def sgp(reference: Reference, overlap: int, biased: bool = False) -> Tensor:
+def sgp(reference: Reference, overlap: int, biased: bool = False, every: int = 1, before: bool = False) -> Tensor:
     n = reference.n
     X, w, iterates = reference.X, torch.ones(n, dtype=torch.float64), []
     leaving: list[tuple[Tensor, Tensor]] = []  # what each step sent, as it will be added
     for k in range(STEPS):
         Z = X if biased else X / w
-        Y, P = reference.stepped(X, Z, k), reference.mixing(k)
+        Y, P = reference.stepped(X, Z, k), reference.mixing(k // every)
+        P, unmixed = torch.eye(n, dtype=P.dtype) if k % every else P, Y / w
         own = torch.diag(torch.diagonal(P))
         leaving.append((Y @ (P - own).T, (P - own) @ w))
         X, w = Y @ own.T, own @ w
         if k >= overlap:
             X, w = X + leaving[k - overlap][0], w + leaving[k - overlap][1]
-        iterates.append(X if biased else X / w)
+        iterates.append(unmixed if before else X if biased else X / w)
     return torch.stack(iterates)
 
 
@@ -76,6 +79,14 @@ CASES: dict[str, tuple[tuple[str, ...], Callable[[Reference], Tensor]]] = {
     "osgp-2-star-4": (
         ("algorithm=sgp", "algorithm.overlap=2", "algorithm.merge=exact", "topology=star", "nodes=4"),
         lambda r: sgp(r, 2),
+    ),
+    "tau-osgp-3-one-peer-3": (
+        ("algorithm=osgp", "algorithm.overlap=3", "algorithm.send_every=3", "algorithm.merge=exact", "nodes=3"),
+        lambda r: sgp(r, 3, every=3),
+    ),
+    "sgp-before-the-gossip-star-3": (
+        ("algorithm=sgp", "algorithm.gossip_first=true", "topology=star", "nodes=3"),
+        lambda r: sgp(r, 0, before=True),
     ),
     "biased-osgp-1-one-peer-4": (
         ("algorithm=sgp", "algorithm.overlap=1", "algorithm.merge=exact", "algorithm.biased=true", "nodes=4"),

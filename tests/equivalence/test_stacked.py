@@ -44,6 +44,7 @@ METHODS = [
     "dpsgd algorithm.period=3 topology=chain",
     "sgp topology=star",
     "sgp algorithm.overlap=2 algorithm.merge=exact",
+    "sgp algorithm.overlap=2 algorithm.send_every=2 algorithm.merge=exact algorithm.gossip_first=true",
     "sgp algorithm.rounds=2 nodes=2 gpus_per_node=2",
     "diloco algorithm.outer_beta2=0.9",
 ]

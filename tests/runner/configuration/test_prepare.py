@@ -101,7 +101,8 @@ def test_a_span_is_epochs_and_where_the_warm_up_starts():
 
 def test_an_algorithm_gets_its_settings_but_not_the_runners():
     algorithm = make_algorithm(configure("algorithm=sgp", "algorithm.overlap=2", "algorithm.worker=gpu"))
-    assert vars(algorithm) == {"overlap": 2, "merge": "arrived", "biased": False, "rounds": 1}
+    defaults = {"merge": "arrived", "biased": False, "rounds": 1, "send_every": 1, "gossip_first": False}
+    assert vars(algorithm) == {"overlap": 2} | defaults
 
 
 def test_what_is_no_algorithm_is_refused():
