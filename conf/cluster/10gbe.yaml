@@ -22,6 +22,9 @@ reduction: ring            # the all-reduce: nccl | gloo (one ring through all G
                            # PyTorch's tcp backend of 2018, sends log2 n models in log2 n rounds, or in
                            # floor(log2 n) + 2 if n is not a power of two
 add_bandwidth: null        # bytes per second that a node adds up in a textbook all-reduce; null: no time
+host_bandwidth: null       # bytes per second at which a message is copied through host memory before it is sent; null: no
+                           # copies, as with GPUDirect. An asynchronous method's model then stays on the host, so each
+                           # of its steps also takes one such copy and one addition
 reduction_link: null       # replaces inter for all-reduces, whose software overhead may differ; null: use inter
 compute:
   _target_: distsgd.runner.cluster.compute.Compute

@@ -8,6 +8,9 @@ remaining bytes move at the new speed.
 With `window_bytes`, a connection also carries at most one window per round trip, as TCP does. This delays the messages
 between two workers, but leaves the rest of the bandwidth to other connections.
 
+With `host_bandwidth`, a worker's one thread for messages first copies each through host memory, and then sends it. An
+all-reduce pays for one such copy. A method that computes meanwhile hides this time, as it hides the transfer.
+
 An all-reduce starts when its last member arrives, and a formula gives its time (Thakur, Rabenseifner, Gropp 2005).
 `runner.simulator.events.sharing` handles all-reduces that overlap with other traffic.
 """
@@ -133,6 +136,7 @@ class Network:
     protocol: Literal["eager", "rendezvous"] = "eager"
     # bytes per second that a node adds in a textbook all-reduce
     add_bandwidth: float | None = field(default=None, kw_only=True)
+    host_bandwidth: float | None = field(default=None, kw_only=True)
 
     def __post_init__(self) -> None:
         workers = self.nodes * self.workers_per_node
@@ -171,11 +175,28 @@ class Network:
         arrivals[target] = start + seconds_of(pace, start)
         return arrivals[target]
 
+    def copying_s(self, nbytes: float) -> float:
+        """Return the time to copy a message to host memory, and one of the same size back."""
+        return 0.0 if self.host_bandwidth is None else nbytes / self.host_bandwidth
+
+    def host_step_s(self, nbytes: float) -> float:
+        """Return what a step costs if the model stays in host memory, where another thread averages it at any time.
+
+        The gradient is copied there, the CPU adds it, and the model is copied back.
+        """
+        return (
+            0.0 if self.host_bandwidth is None else self.copying_s(nbytes) + nbytes / (self.add_bandwidth or math.inf)
+        )
+
     def leave(self, link: Link, source: int, nbytes: float, now: float, slower: float = 1.0) -> float:
         """Send a message and return when its first byte arrives. Other traffic slows it by the factor `slower`."""
         free, place = (self._inner_egress, source) if link is self.intra else (self._egress, self._node[source])
+        if self.host_bandwidth is not None:
+            now = max(now, self._inner_egress[source]) + self.copying_s(nbytes)
         start = max(now, free[place])
         free[place] = start + link.seconds(nbytes, start) * slower
+        if self.host_bandwidth is not None:
+            self._inner_egress[source] = free[place]  # its thread is busy until then
         return start + (link.latency_s if start < link.until_s else link.at(start).latency_s)
 
     def arrive(self, link: Link, target: int, nbytes: float, now: float, slower: float = 1.0) -> float:
@@ -228,6 +249,10 @@ class Network:
         reduces and then broadcasts, which takes 2 ceil(log2 N) (latency + n / bandwidth). Recursive doubling takes
         log2 N (latency + n / bandwidth), and two rounds more than floor(log2 N) if N is no power of two.
         """
+        copying_s = self.copying_s(nbytes) if len(workers) > 1 else 0.0
+        return copying_s + self._all_reduce_s(workers, nbytes, now + copying_s)
+
+    def _all_reduce_s(self, workers: Sequence[int], nbytes: float, now: float) -> float:
         first, last = workers[0] // self.workers_per_node, workers[-1] // self.workers_per_node
         if first == last:  # ranks ascend
             return self._collective_s(len(workers) * self.gpus_per_worker, self.intra, nbytes)
@@ -247,9 +272,11 @@ class Network:
         if self.gpus_per_worker == 1:
             return self.all_reduce_s(workers, nbytes, now)
         nodes = [worker // self.workers_per_node for worker in workers]
+        copying_s = self.copying_s(nbytes) if len(nodes) > 1 else 0.0
+        now, inside_s = now + copying_s, copying_s + self.gather_s(nbytes)
         if self.reduction in LIBRARIES and len(nodes) > 1:
-            return self._library_s(nodes, len(nodes), self.gpus_per_worker, nbytes, now) + self.gather_s(nbytes)
-        return self._between_s(nodes, nbytes, now, self.gpus_per_worker) + self.gather_s(nbytes)
+            return self._library_s(nodes, len(nodes), self.gpus_per_worker, nbytes, now) + inside_s
+        return self._between_s(nodes, nbytes, now, self.gpus_per_worker) + inside_s
 
     def _around(self, nodes: Sequence[int]) -> list[Link]:
         """Return the links of a ring through these nodes, or just one if all are the same."""

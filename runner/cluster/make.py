@@ -20,7 +20,7 @@ from distsgd.runner.settings.schema import Config, Node
 
 REQUIRED = ("inter", "intra", "reduction", "compute")
 OPTIONAL = ("gpus_per_node", "links", "core_bandwidth", "add_bandwidth", "reduction_link", "protocol", "regions")
-KEYS = {*REQUIRED, *OPTIONAL}
+KEYS = {*REQUIRED, *OPTIONAL, "host_bandwidth"}
 REDUCTIONS = ("ring", "tree", "recursive_doubling", *LIBRARIES)
 
 
@@ -63,6 +63,7 @@ def network(config: Config) -> Network:
         raise ConfigError(f"cluster.{key}", ..., "a cluster has no such setting", misplaced(key, node, "cluster", KEYS))
     _require_keys(node, "cluster", *REQUIRED)
     check_numbers("cluster", node, optional=True, core_bandwidth=CORE_BANDWIDTH, add_bandwidth=CORE_BANDWIDTH)
+    check_numbers("cluster", node, optional=True, host_bandwidth=CORE_BANDWIDTH)
     core, reduction, protocol = node.get("core_bandwidth"), node["reduction"], node.get("protocol", "eager")
     require(reduction in REDUCTIONS, "cluster.reduction", reduction, f"must be one of {', '.join(REDUCTIONS)}")
     if (adding := node.get("add_bandwidth")) is not None and reduction in LIBRARIES:
@@ -102,6 +103,7 @@ def network(config: Config) -> Network:
         servers,
         protocol,
         add_bandwidth=adding,
+        host_bandwidth=node.get("host_bandwidth"),
     )
 
 
@@ -131,9 +133,10 @@ def compute(config: Config) -> Compute:
     return built
 
 
-def seconds_of(config: Config) -> Callable[[int, int], float]:
-    """Return the function (worker, step) -> seconds that the gradient takes."""
-    return make_clock(compute(config), config.seed, config.workers, config.gpus_per_worker)
+def seconds_of(config: Config, more_s: float = 0.0) -> Callable[[int, int], float]:
+    """Return the function (worker, step) -> seconds that the gradient takes, with `more_s` added to each."""
+    clock = make_clock(compute(config), config.seed, config.workers, config.gpus_per_worker)
+    return (lambda worker, step: clock(worker, step) + more_s) if more_s else clock
 
 
 def failures(config: Config) -> Failures:

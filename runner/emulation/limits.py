@@ -41,6 +41,9 @@ def check(config: Config) -> None:
     if network.add_bandwidth is not None:
         problem = "emulated hosts add at the speed of this machine"
         raise ConfigError("cluster.add_bandwidth", network.add_bandwidth, problem, f"set it to null, {SIMULATE}")
+    if network.host_bandwidth is not None:
+        problem = "emulated hosts copy at the speed of this machine"
+        raise ConfigError("cluster.host_bandwidth", network.host_bandwidth, problem, f"set it to null, {SIMULATE}")
     for link in (network.inter, *network.named.values()):
         if link.rate() < link.bandwidth * link.efficiency:
             key, problem = f"{link.key}.window_bytes", "the kernel chooses the TCP window of emulated hosts"

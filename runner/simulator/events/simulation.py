@@ -71,12 +71,13 @@ class Simulation:
         self.per_epoch = make.iterations_per_epoch(config) if like is None else like.per_epoch
         problem = None if like is None else like.replicas.problem
         compression, cost = make_compression(config, self.algorithm), make.cost(config)
+        network, nbytes = make.network(config), make.vector_bytes(cost, None if problem is None else problem.nbytes)
         self.cluster = Cluster(
-            make.network(config),
+            network,
             cost,
-            make.seconds_of(config),
+            make.seconds_of(config, network.host_step_s(nbytes) if config.asynchronous else 0.0),
             self.source,
-            vector_bytes=make.vector_bytes(cost, None if problem is None else problem.nbytes),
+            vector_bytes=nbytes,
             own_bytes=0 if problem is None else whole_bytes(config, problem, self.algorithm, compression),
             gpus_per_worker=self.gpus_per_worker,
             seed=config.seed,
