@@ -20,6 +20,7 @@ from distsgd.runner.runs.divergence import as_scored
 from distsgd.runner.runs.finding import find_runs, read_run
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.metrics import duration, score_written
+from distsgd.runner.runs.rounds import with_rounds
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -96,7 +97,7 @@ class Run:
         rows, problem = stored.read_evaluations(run, from_start=True)
         if problem and run.summary is not None and not run.timing_only:
             warnings.warn(problem, stacklevel=2)
-        rows = as_scored(rows, run.values.get("diverged_at"))
+        rows = as_scored(with_rounds(run, rows), run.values.get("diverged_at"))
         first = dict.fromkeys(("epoch", "step", "time_s", "top1", "loss"))
         rows = [first | row | stored.own_scores(row, run.values) for row in rows]
         numbers = [{key: math.nan if value is None else value for key, value in row.items()} for row in rows]

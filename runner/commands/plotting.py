@@ -23,7 +23,7 @@ _Y = f"The y axis: {', '.join(QUANTITIES)}, or any value of a table, "
 _Y += "such as steps_to_target or one that a method records."
 _BY = "The settings that name a line. Any other that would mix runs is added."
 _PANELS = "Draw one panel for each value of these settings."
-_TARGET = "Draw the time, bytes or steps to reach this top-1 (0 to 1), or this loss of text or a quadratic."
+_TARGET = "Draw the time, bytes, steps or rounds to reach this top-1 (0 to 1), or this loss of text or a quadratic."
 _LINE = 'Rename a legend entry, as in "sgp, 8 nodes=SGP". Repeat the option to set the order of the entries.'
 _CAPTION = "Print the settings below the figure. They are always in the file's metadata."
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from typing import Self
 
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.report import frames, tables
+from distsgd.runner.report import frames, in_rounds, tables
 from distsgd.runner.report.derived import Frame
 from distsgd.runner.report.formats import Table
 from distsgd.runner.report.renaming import as_typed_in
@@ -59,6 +59,7 @@ class TableOptions:
             frame, problems = frames.with_spent_to(frame, self.target)
             notes = [tables.target_note(self.target, scores), *problems]
             first = "steps_to_target" if frames.all_have_optimum(frame) else "time_to_target_s"
+            first = "rounds_to_target" if in_rounds.are_all(frame) else first
             shown = shown or [*scores, first, "bytes_to_target", "training_time_s"]
             if TO_A_TARGET.isdisjoint(shown):
                 shown.append(first)

@@ -16,6 +16,7 @@ from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.metrics import METRICS, NOT_IN_ALL_RUNS, SCORES, score_key, why_missing
 from distsgd.runner.runs.order import Key, grouped
+from distsgd.runner.runs.rounds import rounds_at, with_rounds
 from distsgd.runner.runs.run import COUNTS, Run, own_scores, read_evaluations
 
 if TYPE_CHECKING:
@@ -27,7 +28,12 @@ _RUN_COLUMNS = (
     *("cluster", "cost", "failures", "time_as_for", "evaluated_model"),
 )
 _EVALUATION_COLUMNS = ("epoch", "step", "samples", "clock", "time_s", *SCORES, "loss_centre", "bytes_sent")
-_SPENT = {"time_to_target_s": "time_s", "bytes_to_target": "bytes_sent", "steps_to_target": "step"}
+_SPENT = {
+    "time_to_target_s": "time_s",
+    "bytes_to_target": "bytes_sent",
+    "steps_to_target": "step",
+    "rounds_to_target": "round",
+}
 
 
 @dataclass(frozen=True)
@@ -38,6 +44,7 @@ class Curve:
     epoch: "NDArray[Any]"
     time_s: "NDArray[Any]"
     bytes_sent: "NDArray[Any]"  # per worker
+    round: "NDArray[Any]"  # NaN for a method without rounds
     mean: "NDArray[Any]"  # NaN where any run has no finite value
     low: "NDArray[Any]"
     high: "NDArray[Any]"
@@ -56,7 +63,8 @@ def csv_of(runs: Sequence[Run]) -> tuple[str, list[str]]:
     trained, problems = _with_evaluations(runs)
     recorded = dict.fromkeys(key for _, rows in trained for row in rows[-1:] for key in row)
     scores = [*_EVALUATION_COLUMNS, *(key for key in recorded if key.startswith(tuple(NOT_IN_ALL_RUNS)))]
-    scores += own_values.names_in(run.summary for run, _ in trained)
+    scores += ["round"] if "round" in recorded else []
+    scores += [name for name in own_values.names_in(run.summary for run, _ in trained) if name != "round"]
     settings = [key for key in differing([run.settings for run, _ in trained]) if key not in _RUN_COLUMNS]
     lines: list[list[object]] = [[*_RUN_COLUMNS, *scores, *settings]]
     for run, rows in trained:
@@ -113,16 +121,18 @@ def _average(key: Key, runs: list[Row], value: str, since: float = -math.inf) ->
         grid = np.array([last])
     if not grid.size:
         raise LookupError("the runs of one line have no epoch in common; separate them with --by, or use --where")
-    times, sent, values = (
+    times, sent, rounds, values = (
         np.stack([np.interp(grid, column(rows, "epoch"), column(rows, name)) for rows in group])
-        for name in ("time_s", "bytes_sent", value)
+        for name in ("time_s", "bytes_sent", "round", value)
     )
     diverged = sum(any(map(math.isnan, column(rows, value))) for rows in group)
     low, high = values.min(axis=0), values.max(axis=0)
     estimated = any(row.get("bytes_estimated") for rows in group for row in rows)
-    time_s, bytes_sent, mean = (each.mean(axis=0) for each in (times, sent, values))
+    time_s, bytes_sent, number, mean = (each.mean(axis=0) for each in (times, sent, rounds, values))
     steps = sum((run.get("iterations") or 0) / (_epochs_done(run, run["rows"]) or 1) for run in runs) / len(runs)
-    return Curve(key, grid, time_s, bytes_sent, mean, low, high, len(group), diverged, estimated, steps_per_epoch=steps)
+    return Curve(
+        key, grid, time_s, bytes_sent, number, mean, low, high, len(group), diverged, estimated, steps_per_epoch=steps
+    )
 
 
 def _last_step(values: Row) -> int | None:
@@ -162,7 +172,8 @@ def costs_of_target(run: Run, target: float) -> tuple[dict[str, float | None], s
     height = -target if judged_by == "loss" else target
     unscored = math.inf if run.values.get("diverged_at") is not None and not problem else None
     spent = [time_to(curve, height) if curve else unscored for curve in curves]
-    return dict(zip(_SPENT, spent, strict=True)), problem
+    no_rounds = {"rounds_to_target": None} if rounds_at(run, [0]) == [None] else {}
+    return dict(zip(_SPENT, spent, strict=True)) | no_rounds, problem
 
 
 def time_to(curve: Heights, top1: float) -> float | None:
@@ -212,14 +223,14 @@ def scored_evaluations(run: Run) -> tuple[list[Row], str | None]:
 
 
 def _complete_evaluations(run: Run) -> tuple[list[Row], str | None]:
-    """Read the evaluations, and estimate the bytes that they lack."""
+    """Read the evaluations, and add their rounds and an estimate of the bytes that they lack."""
     rows, problem = read_evaluations(run, from_start=True)
     epochs, last = run.values.get("epochs") or 0, rows[-1]["epoch"] if rows else 0
     for row in rows:
         if row.get("bytes_sent") is None and epochs:  # older runs recorded only the total
             row["bytes_sent"] = (run.values.get("bytes_sent") or 0) * row["epoch"] / (min(epochs, last) or 1)
             row["bytes_estimated"] = True
-    return rows, problem and f"skipped {problem}; the run's command makes it again"
+    return with_rounds(run, rows), problem and f"skipped {problem}; the run's command makes it again"
 
 
 def _finite_or_nan(value: Any) -> float:

@@ -10,7 +10,7 @@ lazy import matplotlib as mpl
 lazy from matplotlib.figure import Figure
 
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.report import frames, tables
+from distsgd.runner.report import frames, in_rounds, tables
 from distsgd.runner.report.breakdowns import draw_staleness, draw_time_split
 from distsgd.runner.report.derived import Frame, without_schedule
 from distsgd.runner.report.final_values import draw_final_values
@@ -73,6 +73,10 @@ def draw(
             frame = [*map(without_schedule, frame)]
     problems: list[str] = []
     frame, notes = frames.with_values_over_runs(frame, [y]), notes_on([y])
+    progress = "round" if in_rounds.are_all(frame) else "step" if frames.all_have_optimum(frame) else "epoch"
+    if x == "round":
+        frame, without = in_rounds.only_those_with_rounds(frame)
+        notes += without
     if target is not None and y in TO_A_TARGET:
         frame, problems = frames.with_spent_to(frame, target)
         notes.append(tables.target_sentence(target, frames.judged_by(frame)))
@@ -90,7 +94,6 @@ def draw(
         elif ends and x:
             figure = draw_fronts(sheet, quantity, x)
         else:
-            progress = "step" if frames.all_have_optimum(frame) else "epoch"
             against = [x] if x else [progress] if panels else [progress, "time"]
             figure, problems = draw_curves(sheet, quantity, against)
     return figure, "-by-".join([name, *panels]), problems
@@ -110,8 +113,8 @@ def y_for_target(runs: Sequence[Run], y: str | None, target: float | None) -> st
     """Return the y axis, which a target makes the time to reach it. Refuse a target that would have no effect."""
     if target is None:
         return y
-    frames.check_target(target, frames.summaries(runs))
-    y = y or "time_to_target_s"
+    frames.check_target(target, frame := frames.summaries(runs))
+    y = y or ("rounds_to_target" if in_rounds.are_all(frame) else "time_to_target_s")
     require(y in TO_A_TARGET, "--target", target, f"has no effect on --y {y}", f"use {', '.join(sorted(TO_A_TARGET))}")
     return y
 

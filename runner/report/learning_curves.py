@@ -1,4 +1,4 @@
-"""The figure of learning curves: a score against epochs, steps, tokens, bytes or time."""
+"""The figure of learning curves: a score against epochs, steps, rounds, tokens, bytes or time."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -95,7 +95,7 @@ class _Spent:
         _, label, unit = SO_FAR[self.x]
         time_unit = "s" if self.divisor == 1 else "h"
         axis.set_xlabel(f"{label} ({time_unit}){suffix}" if self.x == "time" else label + suffix)
-        if self.x == "epoch":
+        if self.x in ("epoch", "round"):
             whole_ticks(axis)
         elif self.x != "time" or self.is_logarithmic:
             show_spent(axis, None if self.x == "time" else unit, self.is_logarithmic)

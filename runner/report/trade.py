@@ -1,4 +1,4 @@
-"""The figure of final scores against their cost in steps, tokens, bytes or time."""
+"""The figure of final scores against their cost in steps, rounds, tokens, bytes or time."""
 
 import math
 from collections.abc import Sequence
@@ -21,6 +21,7 @@ from distsgd.runner.runs.order import grouped
 SO_FAR = {
     "epoch": ("epochs", "epoch", ""),
     "step": ("iterations", "step", ""),
+    "round": ("rounds_done", "round", ""),
     "tokens": ("tokens", "tokens trained on", ""),
     "bytes_sent": ("bytes_sent", "sent per worker", "B"),
     "time": ("training_time_s", "training time", "s"),
@@ -70,7 +71,7 @@ def draw_fronts(sheet: Sheet, quantity: Quantity, x: str) -> Figure:
             _plot(axis, points, "others" if sheet.panels else f"{len(others)} others", _OTHERS)
         _plot(axis, front, "best", _FRONT)
         show_spent(axis, unit, logarithmic=bool(front) and front[-1][0] > 0)
-        axis.set_xlabel(f"{label}s" if x in ("epoch", "step") else label)
+        axis.set_xlabel(f"{label}s" if x in ("epoch", "step", "round") else label)
         axis.set_title(sheet.title(lines[0]), fontsize=9)
         if spans_decades(quantity, [score for line in lines for _, score in ends[line]], frame):
             axis.set_yscale("log")

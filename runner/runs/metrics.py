@@ -54,6 +54,7 @@ METRICS = {
     "time_to_target_s": Metric("time to target (s)", "seconds"),  # see --target
     "bytes_to_target": Metric("sent to target", "bytes to"),
     "steps_to_target": Metric("steps to target", "steps to"),
+    "rounds_to_target": Metric("rounds to target", "steps to"),
     "samples_per_s": Metric("samples per second", "number"),
     "images_per_s": Metric("images/s", "number"),
     "images_per_s_per_gpu": Metric("images/s per GPU", "number"),  # per process on CPUs
@@ -82,7 +83,7 @@ METRICS = {
     "diverged_at": Metric("diverged at step", "count"),
     "stopped_at": Metric("stopped at step", "count"),  # of a run that ended before its planned length
 }
-TO_A_TARGET = {"time_to_target_s", "bytes_to_target", "steps_to_target"}  # these need --target
+TO_A_TARGET = {"time_to_target_s", "bytes_to_target", "steps_to_target", "rounds_to_target"}  # these need --target
 NOT_IN_ALL_RUNS = {
     "train_loss": "evaluation.train_samples=0 measures no training loss, and earlier versions did not record it; "
     "repeat their command without that setting, or with rerun=true",
@@ -98,6 +99,7 @@ NOT_IN_ALL_RUNS = {
     **dict.fromkeys(("top1_personal", "top5_personal", "loss_personal"), "it needs evaluation.model=personal"),
     "top5": "top-5 needs images of more than 5 classes, and earlier versions did not record it; "
     "repeat older runs with rerun=true",
+    "rounds_to_target": "it needs rounds, after which all workers have the same model; use steps_to_target",
     "distance_to_optimum": "only problem=quadratic and problem=consensus have a known optimum; use loss for the others",
 }
 """Why a run may lack a value, and what to do."""

@@ -24,7 +24,8 @@ def study_of(request: Request, cells: Sequence[PlannedRun]) -> Study:
         "distance_to_optimum" if config.is_analytic else "train_loss",
         *criterion.get(config.tuning.by, ()),
     ]
-    shown = {"x": "step" if config.steps or config.is_analytic else "epoch", "panels": _panels(cells)}
+    progress = "round" if config.get("rounds") else "step" if config.steps or config.is_analytic else "epoch"
+    shown = {"x": progress, "panels": _panels(cells)}
     curves = [score] if config.is_analytic or config.evaluation.get("train_samples") == 0 else [score, "train_loss"]
     return Study(
         name=f"{str(config.choices.get('experiment') or 'tuned').replace('/', '-')}-{_digest(request)}",
