@@ -8,8 +8,8 @@ import torch
 
 from distsgd.runner.configuration import code_fingerprint, data_fingerprint
 from distsgd.runner.configuration.launcher_rules import choice_of
-from distsgd.runner.data import leaks
-from distsgd.runner.data.dataset import Dataset
+from distsgd.runner.data import HUGGING_FACE, leaks
+from distsgd.runner.data.dataset import Dataset, InMemory
 from distsgd.runner.data.scored import Listed
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.problems.randomness import kept_generators, shuffled
@@ -32,6 +32,8 @@ def check(config: Config, dataset: Dataset) -> None:
 def _leaked(dataset: Dataset, config: Config) -> str:
     if not has_own_dataset(config) and data_fingerprint.of_content_of(dataset, config) is None:  # built-in data
         return ""
+    if config.dataset["_target_"] == HUGGING_FACE and isinstance(dataset, InMemory):
+        return leaks.once([dataset.fingerprint(), config.dataset], dataset.leaked)
     if hasattr(type(dataset), "leaked"):
         return str(dataset.leaked())  # type: ignore[attr-defined]
     code = code_fingerprint.of_sources(code_fingerprint.sources_of(config, "dataset"))

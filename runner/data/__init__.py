@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from distsgd.runner.data.dataset import Dataset
 
 BUILT_IN = "distsgd.runner.data."
+HUGGING_FACE = f"{BUILT_IN}huggingface.huggingface"
 LOADERS = 4  # the loader processes that a SLURM task requests cores for, and the most that feed a CPU by default
 GPU_LOADERS = 32  # the most that feed a GPU by default
 

@@ -1,4 +1,4 @@
-"""The cache of encoded texts. Each entry is a folder, whose arrays all processes of a run map into memory."""
+"""The cache of encoded texts and decoded samples. An entry is a folder of arrays that all processes map into memory."""
 
 import hashlib
 import json
@@ -23,29 +23,29 @@ class Encoded(NamedTuple):
     tokenizer: bytes  # the content of tokenizer.json
 
 
-def cached(key: str, encode: Callable[[], Encoded], names: Sequence[str] = ARRAYS) -> Encoded:
+def cached(key: str, encode: Callable[[], Encoded], names: Sequence[str] = ARRAYS, what: str = "tokens") -> Encoded:
     """Return the entry with this key. If it is missing or damaged, call `encode` to make it."""
-    with _writing(cache_folder()):
-        folder = cache_folder().expanduser() / "tokens" / key
+    with _writing(cache_folder(), what):
+        folder = cache_folder().expanduser() / what / key
     with suppress(OSError, ValueError, EOFError, KeyError, TypeError, RecursionError):
         return _read_entry(folder, names)
-    with _writing(folder.parent):  # fail before the encoding, which can take minutes
+    with _writing(folder.parent, what):  # fail before the encoding, which can take minutes
         folder.parent.mkdir(parents=True, exist_ok=True)
         tempfile.TemporaryFile(dir=folder.parent).close()
         if folder.exists():
-            note(f"The cached tokens in {folder} were damaged, so the text was encoded again")
+            note(f"The cached {what} in {folder} were damaged, so they were encoded again")
     encoded = encode()
-    with _writing(folder.parent):
+    with _writing(folder.parent, what):
         _write_entry(folder, encoded, names)
         return _read_entry(folder, names)
 
 
 @contextmanager
-def _writing(place: Path) -> Iterator[None]:
+def _writing(place: Path, what: str) -> Iterator[None]:
     try:
         yield
     except (OSError, RuntimeError) as error:  # RuntimeError: the user has no home folder
-        problem = f"cannot cache the tokens in {place} ({getattr(error, 'strerror', None) or error})"
+        problem = f"cannot cache the {what} in {place} ({getattr(error, 'strerror', None) or error})"
         remedy = "set this environment variable to a writable folder with free space"
         raise DataError("DISTSGD_CACHE", ..., problem, remedy) from error
 
