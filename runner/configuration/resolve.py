@@ -16,6 +16,7 @@ from distsgd.runner.configuration import (
     earlier_runs,
     fine_tuning,
     inherited,
+    natural_clients,
     protection,
     run_length,
     run_variables,
@@ -48,6 +49,7 @@ def resolve(composed: Composed) -> Config:
     tuning.resolve_settings(config)
     run_length.choose_unit(config, config.typed)
     inherited.drop_unused_settings(config)
+    natural_clients.choose_sampling(config)
     if config.is_analytic:
         analytic.resolve_settings(config)
     launcher.resolve_settings(config)
@@ -189,6 +191,7 @@ def _resolve_batches(config: Config, dataset: "Dataset | None") -> int:
             config["bytes_per_token"] = bytes_per_token
     from distsgd.runner.configuration.samplers import remarks
 
+    natural_clients.count(config, dataset)
     sampler = make_sampler(config, dataset)
     notes.update(dict.fromkeys(remarks(config, sampler)))
     return sampler.iterations_per_epoch

@@ -2046,3 +2046,23 @@ cluster/sgp_2018_infiniband:
   compute.sleep_ranks: []
   compute.sleep_low_s: 0.0
   compute.sleep_high_s: 0.3
+dataset/huggingface:
+  _target_: runner.data.huggingface.huggingface
+  name: null
+  subset: null
+  revision: null
+  inputs: null
+  ignore: []
+  label: null
+  regression: false
+  client: null
+  train_split: null
+  test_split: null
+  held_out: 0.1
+  separator: null
+  size: null
+  augment: false
+  flip: false
+  most_clients: null
+  train_samples: null
+  test_samples: null
