@@ -2006,7 +2006,7 @@ cluster/infiniband_56g:
   host_bandwidth: null
   reduction_link: null
   compute._target_: runner.cluster.compute.Compute
-  compute.seconds: auto
+  compute.seconds: 0.005
   compute.distribution: constant
   compute.sigma: 0.1
   compute.trace_sha256: null
@@ -2036,7 +2036,7 @@ cluster/sgp_2018_infiniband:
   host_bandwidth: null
   reduction_link: null
   compute._target_: runner.cluster.compute.Compute
-  compute.seconds: auto
+  compute.seconds: 0.005
   compute.distribution: constant
   compute.sigma: 0.1
   compute.trace_sha256: null
