@@ -35,7 +35,7 @@ TableFormat = Annotated[Format | None, option("The output format.", "--format", 
 Output = Annotated[Path | None, options.output_option("standard output")]
 _METRICS = "The metrics to show. top1_best is a run's best top1, and top1_last5 the mean of its last five."
 _VALUES = "top-1 or loss, epoch time, time split, bytes"
-_TARGET = "Show the time, bytes or steps to reach this top-1 (0 to 1), or this loss of text or a quadratic."
+_TARGET = "Show the time, bytes or steps to reach this top-1 (0 to 1), loss of text or a quadratic, or f1_score=0.8."
 _BY = "The settings that name a row. Any other that would mix runs is added."
 _ROW = "Rename a row, as in 'd2=D$^2$'. Repeat the option to set the order of the rows."
 _COLUMN = 'Rename a column, as in "top1=Accuracy", or "ring=Ring" in a grid. May be repeated.'
@@ -90,7 +90,7 @@ def table(
     rows: Annotated[str | None, option("Make a grid with these settings down the side.", metavar="KEY,...")] = None,
     columns: Annotated[str | None, option("The setting across the top of the grid.", metavar="KEY")] = None,
     values: Annotated[str | None, option(_METRICS, metavar="METRIC,...", default=_VALUES)] = None,
-    target: Annotated[float | None, option(_TARGET)] = None,
+    target: Annotated[str | None, option(_TARGET)] = None,
     sort: Annotated[str | None, option("Sort by these columns, lowest or best first.", metavar="COLUMN,...")] = None,
     mixed: Annotated[bool, option("Allow simulated and real runs, or several scales of a study.", "--mixed")] = False,
     table_format: TableFormat = None,
@@ -108,7 +108,7 @@ def table(
         rows=names_in(rows),
         columns=names_in(columns),
         values=names_in(values),
-        target=target,
+        target=options.target_in(target),
         sort=names_in(sort),
         mixed=mixed,
         row=row or (),

@@ -38,6 +38,14 @@ def option(text: str, *flags: str, metavar: str | None = None, default: str | bo
     return typer.Option(*flags, help=text, metavar=metavar, show_default=default)
 
 
+def target_in(typed: str | None) -> float | str | None:
+    """Return a target as a number, unless it names its score."""
+    try:
+        return None if typed is None else float(typed)
+    except ValueError:
+        return typed
+
+
 def output_option(default: str) -> Any:
     return option("Write to this file.", "--output", "-o", default=default)
 

@@ -23,7 +23,9 @@ _Y = f"The y axis: {', '.join(QUANTITIES)}, or any value of a table, "
 _Y += "such as steps_to_target or one that a method records."
 _BY = "The settings that name a line. Any other that would mix runs is added."
 _PANELS = "Draw one panel for each value of these settings."
-_TARGET = "Draw the time, bytes, steps or rounds to reach this top-1 (0 to 1), or this loss of text or a quadratic."
+_TARGET = (
+    "Draw the time, bytes, steps or rounds to reach this top-1 (0 to 1), loss of text or a quadratic, or f1_score=0.8."
+)
 _LINE = 'Rename a legend entry, as in "sgp, 8 nodes=SGP". Repeat the option to set the order of the entries.'
 _CAPTION = "Print the settings below the figure. They are always in the file's metadata."
 
@@ -48,7 +50,7 @@ def plot(
     caption: Annotated[bool | None, option(_CAPTION, "--caption/--no-caption", default="on without --size")] = None,
     results_dir: options.ResultsDir = Path("results"),
     panels: Annotated[str | None, option(_PANELS, metavar="KEY,...")] = None,
-    target: Annotated[float | None, option(_TARGET)] = None,
+    target: Annotated[str | None, option(_TARGET)] = None,
     xscale: Annotated[Scale | None, option("The scale of the x axis.", default="chosen by the values")] = None,
     yscale: Annotated[Scale | None, option("The scale of the y axis.", default="chosen by the values")] = None,
 ) -> None:
@@ -63,10 +65,11 @@ def plot(
     inches = None if size is None else parse_size(size)
     x_limits, y_limits = _parse_limits("--xlim", xlim), _parse_limits("--ylim", ylim)
     runs = options.read(results_dir, experiment, where, stand_ins=True)
-    y = figures.y_for_target(runs, y, target)
+    goal = options.target_in(target)
+    y = figures.y_for_target(runs, y, goal)
 
     figure, name, problems = figures.draw(
-        runs, x=x, y=y, by=options.names_in(by), ends=ends, panels=options.names_in(panels), target=target
+        runs, x=x, y=y, by=options.names_in(by), ends=ends, panels=options.names_in(panels), target=goal
     )
     options.say(*problems, left_out(runs))
     stem = re.sub(r"[^\w=.,]+", "-", "-".join([(experiment or "all").strip("/"), *(where or ()), name]))

@@ -10,7 +10,7 @@ from distsgd.runner.report.derived import Frame
 from distsgd.runner.report.formats import Table
 from distsgd.runner.report.renaming import as_typed_in
 from distsgd.runner.report.unfinished import left_out
-from distsgd.runner.runs.metrics import TO_A_TARGET
+from distsgd.runner.runs.metrics import TO_A_TARGET, named_target
 from distsgd.runner.runs.run import Run
 
 
@@ -22,7 +22,7 @@ class TableOptions:
     rows: Sequence[str] | None
     columns: Sequence[str] | None
     values: Sequence[str] | None
-    target: float | None
+    target: float | str | None
     sort: Sequence[str] | None
     mixed: bool
     row: Sequence[str]
@@ -54,7 +54,7 @@ class TableOptions:
         if not self.mixed:
             frames.refuse_mixtures(frame, self.keys)
         if self.target is not None:
-            scores = frames.judged_by(frame)
+            scores = [named_target(self.target)[0]] if isinstance(self.target, str) else frames.judged_by(frame)
             frames.check_target(self.target, frame)
             frame, problems = frames.with_spent_to(frame, self.target)
             notes = [tables.target_note(self.target, scores), *problems]

@@ -14,7 +14,15 @@ from distsgd.runner.runs.differences import differing
 from distsgd.runner.runs.divergence import as_scored
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.runs.metrics import METRICS, NOT_IN_ALL_RUNS, SCORES, score_key, why_missing
+from distsgd.runner.runs.metrics import (
+    METRICS,
+    NOT_IN_ALL_RUNS,
+    SCORES,
+    direction_of,
+    named_target,
+    score_key,
+    why_missing,
+)
 from distsgd.runner.runs.order import Key, grouped
 from distsgd.runner.runs.rounds import rounds_at, with_rounds
 from distsgd.runner.runs.run import COUNTS, Run, own_scores, read_evaluations
@@ -156,20 +164,22 @@ def top1_curve(run: Run) -> tuple[Heights, str | None]:
     return curve, problem
 
 
-def rising_curves(run: Run, judged_by: str | None, *against: str) -> tuple[list[Heights], str | None]:
-    """Return the score against each given key, and what is wrong with the file. A loss is negated, so that it rises."""
-    rows, problem = _complete_evaluations(run)
+def rising_curves(run: Run, score: str | None, *against: str) -> tuple[list[Heights], str | None]:
+    """Return a score against each given key, and what is wrong with the file. A loss is negated, so that it rises."""
+    score = score or "top1"
+    rows, problem = _complete_evaluations(run) if score in ("top1", "loss") else scored_evaluations(run)
     rows = [row for row in rows if row["epoch"] > 0]  # nothing is reached without training
-    key, sign = score_key(judged_by, run.values.get("evaluated_model")), -1 if judged_by == "loss" else 1
+    key = score_key(score, run.values.get("evaluated_model")) if score in ("top1", "loss") else score
+    sign = direction_of(score)
     curves = [[(_finite_or_nan(row.get(x)), sign * _finite_or_nan(row.get(key))) for row in rows] for x in against]
     return [[] if problem else [(x, y) for x, y in curve if not math.isnan(x + y)] for curve in curves], problem
 
 
-def costs_of_target(run: Run, target: float) -> tuple[dict[str, float | None], str | None]:
+def costs_of_target(run: Run, target: float | str) -> tuple[dict[str, float | None], str | None]:
     """Return the values of TO_A_TARGET, and what is wrong with the file. They are infinite if the run missed it."""
-    judged_by = run.values.get("judged_by")
-    curves, problem = rising_curves(run, judged_by, *_SPENT.values())
-    height = -target if judged_by == "loss" else target
+    score, value = named_target(target) if isinstance(target, str) else (run.values.get("judged_by") or "top1", target)
+    curves, problem = rising_curves(run, score, *_SPENT.values())
+    height = direction_of(score) * value
     unscored = math.inf if run.values.get("diverged_at") is not None and not problem else None
     spent = [time_to(curve, height) if curve else unscored for curve in curves]
     no_rounds = {"rounds_to_target": None} if rounds_at(run, [0]) == [None] else {}

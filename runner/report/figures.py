@@ -109,7 +109,7 @@ def _frame_of(runs: Sequence[Run], by: Sequence[str] | None, setting: str | None
     return [run | {"error": None if run["top1"] is None else 1 - run["top1"]} for run in frame]
 
 
-def y_for_target(runs: Sequence[Run], y: str | None, target: float | None) -> str | None:
+def y_for_target(runs: Sequence[Run], y: str | None, target: float | str | None) -> str | None:
     """Return the y axis, which a target makes the time to reach it. Refuse a target that would have no effect."""
     if target is None:
         return y

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from distsgd.core.conf.letters import PERIODS
-from distsgd.runner.errors import ConfigError
+from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.report import baseline, curves
 from distsgd.runner.report.derived import (
     Frame,
@@ -27,9 +27,13 @@ from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.finding import as_cell, configured_values, in_full, key_in
 from distsgd.runner.runs.metrics import (
     METRICS,
+    NAME_A_DIRECTION,
     TO_A_TARGET,
+    direction_of,
     has_optimum,
     late_share,
+    metric_of,
+    named_target,
     over_a_run,
     score_key,
     whose_score,
@@ -40,7 +44,7 @@ from distsgd.runner.runs.run import COUNTS, Run
 from distsgd.runner.settings.config import has, select
 from distsgd.runner.settings.identity import GROUPS, ledger
 
-Target = float | Mapping[str, float]  # a top-1 or a loss, or {"top1": ..., "loss": ...}
+Target = float | str | Mapping[str, float]  # a top-1 or a loss, "f1_score=0.8", or {"top1": ..., "loss": ...}
 MODEL_SCORES = ("top1", "top5", "error", "loss", "perplexity", "bits_per_byte")  # these depend on the evaluated model
 OF_VIRTUAL_RUNS = ("cluster", "cost", "failures")  # null in real runs, which the clock already sets apart
 # These settings get a column whenever the runs differ in them.
@@ -183,9 +187,16 @@ def with_values_over_runs(frame: Frame, keys: Iterable[str]) -> Frame:
     return frame
 
 
-def check_target(target: float, frame: Frame) -> None:
+def check_target(target: float | str, frame: Frame) -> None:
     """Refuse a typed target that cannot be a score of these runs."""
-    if not 0 < target < math.inf or (target > 1 and "top1" in judged_by(frame)):
+    if isinstance(target, str):
+        name, value = named_target(target)
+        check_values("--target", [name], frame)
+        problem = f"neither more nor less {name} is known to be better"
+        require(direction_of(name), "--target", target, problem, NAME_A_DIRECTION)
+        is_possible = 0 < value <= 1 if metric_of(name).kind == "accuracy" else math.isfinite(value)
+        require(is_possible, "--target", target, "cannot be reached", "write an accuracy from 0 to 1, such as 0.8")
+    elif not 0 < target < math.inf or (target > 1 and "top1" in judged_by(frame)):
         raise ConfigError("--target", f"{target:g}", "must be a top-1 from 0 to 1, such as 0.8, or a loss for text")
 
 

@@ -5,14 +5,14 @@ from collections.abc import Iterable
 
 from distsgd.runner.errors import require
 from distsgd.runner.report.curves import scored_evaluations
-from distsgd.runner.runs.metrics import direction_of, over_a_run
+from distsgd.runner.runs.metrics import NAME_A_DIRECTION, direction_of, over_a_run
 from distsgd.runner.runs.run import Run
 
 
 def value_of(run: Run, key: str) -> float | None:
     """Return None if the run has no curve of this value. The mean is NaN if the run has diverged."""
     name, count = over_a_run(key)
-    remedy = f"use {name}_last5, the mean of the last five"
+    remedy = f"use {name}_last5, the mean of the last five, or {NAME_A_DIRECTION}"
     require(count or direction_of(name), key, ..., f"neither more nor less {name} is known to be better", remedy)
     rows = scored_evaluations(run)[0] if run.summary is not None and not run.timing_only else []
     curve = [row[name] for row in rows if row["epoch"] > 0 and row.get(name) is not None]

@@ -41,11 +41,8 @@ BASIC = (
 """The columns that the CSV and the JSON of each comparison or grid have."""
 LISTED = (
     *("status", "group", "identity", *(key for key in frames.SETTINGS if key not in ("identity", "shards"))),
-    *(
-        "top1",
-        "loss",
-        *(score_key(kind, model) for kind in ("top1", "loss") for model in ("mean", "workers", "centre")),
-    ),
+    *("top1", "loss"),
+    *(score_key(kind, model) for kind in ("top1", "loss") for model in ("mean", "workers", "centre")),
     *("epoch_time_s", "updated", "reason"),
 )
 """The columns of each list of runs in CSV and JSON."""
@@ -286,6 +283,8 @@ def target_note(target: frames.Target, judged_by: Sequence[str] = ("top1",)) -> 
 
 
 def target_sentence(target: frames.Target, judged_by: Sequence[str]) -> str:
+    if isinstance(target, str):
+        return f"Target: {target}, at the first evaluation that reaches it."
     scores = target if isinstance(target, Mapping) else dict.fromkeys(judged_by, target)
     goals = {kind: f"a loss of {x:g}" if kind == "loss" else f"a top-1 of {100 * x:g} %" for kind, x in scores.items()}
     goal = " or ".join(goals[kind] for kind in judged_by if kind in goals)
@@ -331,7 +330,8 @@ def _default_values(runs: Frame) -> list[str]:
     speeds = SPEEDS if any(run.get("device") == "cuda" and run.get("clock") == "wall" for run in runs) else ()
     if frames.all_have_optimum(runs):
         return [key for key in ("loss", "distance_to_optimum", "iterations", "bytes_sent") if key in runs[0]]
-    usual = *frames.shown_scores(runs), *speeds, *_DEFAULT_VALUES, "present_share", "steps_lost", "time_lost_s"
+    usual = [*frames.shown_scores(runs), "full_gradient_norm", *speeds, *_DEFAULT_VALUES]
+    usual += "present_share", "steps_lost", "time_lost_s"
     values = [key for key in (*usual, *own_values.names_in(runs)) if any(run.get(key) is not None for run in runs)]
     return [*values, "staleness_mean"] if any((run.get("staleness_mean") or 0) > 0 for run in runs) else values
 

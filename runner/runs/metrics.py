@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Literal
 
+from distsgd.runner.errors import ConfigError
+
 Kind = Literal[
     "text", "count", "accuracy", "share", "seconds", "milliseconds", "bytes", "bytes to", "steps to", "number"
 ]
@@ -169,6 +171,19 @@ def direction_of(key: str) -> int:
     if ending := ENDINGS.get(over_a_run(key)[0].rpartition("_")[2]):
         return ending
     return 0 if key.endswith("_std") else key.startswith(_HIGHER_IS_BETTER) - key.startswith(_LOWER_IS_BETTER)
+
+
+def named_target(target: str) -> tuple[str, float]:
+    """Split a target that names its score.
+
+    >>> named_target("f1_score=0.8")
+    ('f1_score', 0.8)
+    """
+    name, _, number = target.partition("=")
+    try:
+        return name, float(number)
+    except ValueError:
+        raise ConfigError("--target", target, "must be a number, or name its score as in f1_score=0.8") from None
 
 
 def with_todays_names(values: dict[str, Any]) -> dict[str, Any]:

@@ -168,6 +168,20 @@ def test_the_initial_model_reaches_no_target(runs):
     assert curves.costs_of_target(runs[-1], 0.0)[0]["steps_to_target"] == 6
 
 
+@pytest.mark.parametrize("name", ["train_loss", "top1_worst_worker", "loss"])
+def test_a_target_may_name_its_score(runs, name):
+    rows, _ = curves.scored_evaluations(runs[-1])
+    target = f"{name}={rows[2][name]}"
+    frames.check_target(target, frames.summaries(runs))
+    assert curves.costs_of_target(runs[-1], target)[0]["steps_to_target"] == rows[2]["step"]
+
+
+@pytest.mark.parametrize("target", ["drift=1", "drifts=1", "top1_worst_worker=80", "loss=low", "0,8"])
+def test_a_target_that_means_nothing_is_refused(runs, target):
+    with pytest.raises(ConfigError, match="--target"):
+        frames.check_target(target, frames.summaries(runs))
+
+
 def step_in_a_loop():
     model = torch.nn.Linear(3, 1)
     optimizer = distsgd.DistributedOptimizer(torch.optim.SGD(model.parameters(), lr=0.5), model, Drifting())
