@@ -2,7 +2,9 @@
 
 import math
 from collections.abc import Sequence
-from typing import NamedTuple
+from functools import reduce
+from itertools import pairwise
+from typing import Any, NamedTuple
 
 import datasets
 import numpy as np
@@ -23,7 +25,20 @@ class Split(NamedTuple):
     source: Source
     name: str
     table: pa.Table
-    features: datasets.Features
+    features: dict[str, Any]
+
+    @classmethod
+    def of(cls, source: Source, name: str, dataset: datasets.Dataset) -> Split:
+        """Leave out the empty rows of a spreadsheet, and the spaces around its columns' names."""
+        table = dataset.with_format("arrow")[:]
+        if all(each.null_count for each in table.columns):
+            table = table.filter(reduce(pc.or_, map(pc.is_valid, table.columns)))
+        names = [each.strip() for each in table.column_names]
+        for earlier, later in pairwise(sorted(names)):
+            if earlier == later:
+                raise source.refusal(f"has two columns named {later!r}", "rename one")
+        features = dict(zip(names, map(dataset.features.get, table.column_names), strict=True))
+        return cls(source, name, table.rename_columns(names), features)
 
     def holds_images(self, column: str) -> bool:
         """A file that `datasets` has not written may lack the feature."""
@@ -35,7 +50,7 @@ class Split(NamedTuple):
         """Return a column of classes or clients, as texts or numbers (N,)."""
         values = self._values(column)
         if pa.types.is_string(values.type) or pa.types.is_large_string(values.type):
-            texts = np.strings.strip(values.to_numpy(zero_copy_only=False).astype(str))
+            texts = np.strings.strip(pc.utf8_normalize(values, "NFKC").to_numpy(zero_copy_only=False).astype(str))
             self._refuse_any(texts == "", column, "has no value")
             return np.asarray(texts)
         numbers = self.numbers(column)
@@ -52,12 +67,11 @@ class Split(NamedTuple):
             shape.append(int(lengths[0, 0]))
             values = values.flatten()
         numbers = values.to_numpy(zero_copy_only=False)
-        if pa.types.is_decimal(values.type):
+        if numbers.dtype.kind not in "biuf":  # decimals, or texts that may be numbers
+            if (odd := next((at for at, each in enumerate(numbers) if not _is_number(each)), None)) is not None:
+                row = odd // math.prod(shape[1:])
+                raise self._refusal(row, column, f"has {str(numbers[odd])[:30]!r}, which is no number", ONLY_NUMBERS)
             numbers = numbers.astype(np.float64)
-        if numbers.dtype.kind not in "biuf":
-            odd = next((at for at, each in enumerate(numbers) if not _is_number(each)), 0)
-            row = odd // math.prod(shape[1:])
-            raise self._refusal(row, column, f"has {str(numbers[odd])[:30]!r}, which is no number", ONLY_NUMBERS)
         self._refuse_any(~np.isfinite(numbers).reshape(shape[0], -1).all(1), column, "has no finite value")
         return np.asarray(numbers.astype(np.uint8) if numbers.dtype == bool else numbers).reshape(shape)
 

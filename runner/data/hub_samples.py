@@ -30,9 +30,7 @@ MANY = 10_000  # images that take long enough to say so
 def encoded(source: Source, columns: Columns, wanted: Splits) -> Encoded:
     """Return the arrays of both parts, and what `InMemory` and the user need to know about them."""
     with opened(source) as found:
-        splits = {
-            name: Split(source, name, each.with_format("arrow")[:], each.features) for name, each in found.items()
-        }
+        splits = {name: Split.of(source, name, each) for name, each in found.items()}
         first = _training_split(splits, wanted.train)
         columns = _chosen(first, columns)
         second = _test_split(splits, first, columns, wanted.test)
@@ -86,10 +84,12 @@ def _chosen(split: Split, given: Columns) -> Columns:
     if not split.table.num_rows:
         raise split.source.refusal(f"has no rows in the split {split.name}")
     if len(known) == 1:
-        remedy = "put each class's images into a folder; for a CSV file, begin with the columns' names, and set "
-        raise split.source.refusal(
-            f"has only the column {known[0][:60]!r}", remedy + "\"dataset.separator=';'\" if needed"
+        remedy = (
+            "begin with the columns' names. Set \"dataset.separator=';'\" for semicolons, or rename to .tsv for tabs"
         )
+        if split.holds_images(known[0]):
+            remedy = "put the images of each class into a folder, all at the same depth"
+        raise split.source.refusal(f"has only the column {known[0][:60]!r}", remedy)
     named = {"inputs": given.inputs, "ignore": given.ignored, "label": [given.label], "client": [given.client]}
     for key, names in named.items():
         for name in filter(None, names):
@@ -107,7 +107,7 @@ def _chosen(split: Split, given: Columns) -> Columns:
 
 
 def _label(split: Split, columns: list[str]) -> str:
-    by_name = [each for each in columns if each.strip().lower() in LABELS]
+    by_name = [each for each in columns if each.lower() in LABELS]
     found = by_name or [each for each in columns if isinstance(split.features[each], datasets.ClassLabel)]
     problem = f"must name the column of {split.source} that is to be predicted"
     require(len(found) == 1, "dataset.label", None, problem, nearest("", columns))
@@ -151,10 +151,20 @@ def _labels(splits: list[Split], columns: Columns) -> tuple[list[np.ndarray], in
     remedy = "for a regression, set dataset.regression=true and problem.loss=torch.nn:MSELoss"
     require(names.dtype.kind != "f", "dataset.label", column, "has fractions, which are no classes", remedy)
     require(len(names) > 1, "dataset.label", column, "has only one class", "name another column")
+    _check_spelling(column, [*map(str, names)])
     if unknown := {*parts[-1].tolist()} - {*names.tolist()}:
         problem = f"has the class {min(unknown)!r} only in the split {splits[-1].name}"
         raise ConfigError("dataset.label", column, problem, f"correct or drop its samples; {remedy}")
     return [np.searchsorted(names, each) for each in parts], len(names), [*map(str, names)]
+
+
+def _check_spelling(column: str, classes: list[str]) -> None:
+    """Refuse "cat" beside "Cat" or "cat.". Single letters may differ in their case alone."""
+    seen: dict[str, str] = {}
+    for name in classes:
+        other = seen.setdefault(name.casefold().removesuffix(".") if len(name) > 1 else name, name)
+        problem, remedy = f"has the classes {other!r} and {name!r}", "spell them alike, or rename one if they differ"
+        require(other == name, "dataset.label", column, problem, remedy)
 
 
 def _clients(splits: list[Split], column: str | None) -> list[np.ndarray]:

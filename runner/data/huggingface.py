@@ -5,6 +5,7 @@ processes neither import `datasets` nor ask the hub.
 """
 
 import os
+import re
 from collections.abc import Sequence
 from importlib.util import find_spec
 from pathlib import Path
@@ -93,6 +94,8 @@ def _place(name: str | None, root: str | None) -> Path | None:
     if root is None:
         is_path = str(name).startswith(("/", ".", "~")) or Path(str(name)).exists()
         require(not is_path, "dataset.name", name, "is a path, and no name on the hub", f"write dataset.root={name}")
+        is_name = re.fullmatch(r"([\w.-]+/)?[\w.-]+", str(name))
+        require(is_name, "dataset.name", name, "is no name on the hub", "write it like ylecun/mnist")
         return None
     place = Path(root).expanduser().absolute()
     require(

@@ -112,6 +112,8 @@ def test_every_format_of_a_table_is_the_same_data(tmp_path):
     TABLE.to_json(tmp_path / "t.jsonl", orient="records", lines=True)
     TABLE.assign(label=TABLE.label.map(dict(enumerate("pqr"))).astype("category")).to_parquet(tmp_path / "t.parquet")
     pd.DataFrame({"x": TABLE[["a", "b"]].to_numpy().tolist(), "target": LABELS + 1}).to_parquet(tmp_path / "l.parquet")
+    (tmp_path / "sheet.csv").write_text(TABLE.to_csv(index=False).replace(",", " , ", 2) + ",,\n", "utf-8-sig")
+    TABLE.astype(str).to_json(tmp_path / "texts.json", orient="records")
     found = [huggingface(root=str(path)) for path in [*tmp_path.glob("*.*")]]
     TABLE.to_csv(tmp_path / "s.csv", sep=";", index=False)
     found.append(huggingface(root=str(tmp_path / "s.csv"), separator=";"))
@@ -157,6 +159,8 @@ def test_wrong_settings_are_refused(femnist, key, value, fact):
         ("a,label\n1,0\nred,1\n", "root", ["'red'", "row 2", "dataset.ignore"]),
         ("a,label\n1,2,0\n3,4,1\n", "root", ["more cells"]),
         ("a;label\n1;0\n", "root", ["dataset.separator"]),
+        ("a,label\n1,cat\n2,Cat\n", "label", ["'Cat' and 'cat'"]),
+        ("a,a ,label\n1,2,0\n", "root", ["two columns"]),
         ("a,b\n1,0\n", "label", ["a, b"]),
         ("a,label\n1,0.5\n2,1\n", "label", ["dataset.regression"]),
     ],
