@@ -2,7 +2,7 @@
 
 import re
 import sys
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 import datasets
@@ -90,7 +90,8 @@ def _chosen(split: Split, given: Columns) -> Columns:
         if split.holds_images(known[0]):
             remedy = "put the images of each class into a folder, all at the same depth"
         raise split.source.refusal(f"has only the column {known[0][:60]!r}", remedy)
-    named = {"inputs": given.inputs, "ignore": given.ignored, "label": [given.label], "client": [given.client]}
+    named: dict[str, Sequence[str | None]] = {"inputs": given.inputs, "ignore": given.ignored}
+    named |= {"label": [given.label], "client": [given.client]}
     for key, names in named.items():
         for name in filter(None, names):
             _one_of(f"dataset.{key}", name, known, f"column of {split.source}")
@@ -170,7 +171,7 @@ def _check_spelling(column: str, classes: list[str]) -> None:
 def _clients(splits: list[Split], column: str | None) -> list[np.ndarray]:
     """Number the clients of all splits together. A test split need not name any."""
     parts = [each.names(column) for each in splits if column is not None and column in each.features]
-    known = np.unique(np.concatenate(parts or [[]]))
+    known = np.unique(np.concatenate(parts or [np.zeros(0)]))
     numbers = [np.searchsorted(known, each.astype(known.dtype)) for each in parts]
     return numbers + [np.zeros(0, np.int64)] * (len(splits) - len(parts))
 

@@ -72,8 +72,8 @@ def _load(source: Source, scratch: str) -> Any:
     return builder.as_dataset()
 
 
-def _explained(source: Source, error: BaseException) -> ConfigError:
-    while isinstance(error, datasets.exceptions.DatasetGenerationError) and error.__cause__:
+def _explained(source: Source, error: Exception) -> ConfigError:
+    while isinstance(error, datasets.exceptions.DatasetGenerationError) and isinstance(error.__cause__, Exception):
         error = error.__cause__
     cause = first_line(error) or type(error).__name__
     if cause.startswith(("Config name is missing", f"BuilderConfig '{source.subset}' not found")):
@@ -86,6 +86,8 @@ def _explained(source: Source, error: BaseException) -> ConfigError:
         return source.refusal("is not in UTF-8", "save it as CSV UTF-8")
     if source.place:
         return source.refusal(f"cannot be read ({cause})", "name parquet, CSV or JSON files, or folders of images")
+    if cause.startswith(f"Revision '{source.revision}'"):
+        return ConfigError("dataset.revision", source.revision, f"{source} has no such branch, tag or commit")
     if isinstance(error, datasets.exceptions.DatasetNotFoundError):
         remedy = "write it like ylecun/mnist; for a private or gated one, run `hf auth login`"
         return source.refusal(f"is not on the hub, or needs a permission ({cause})", remedy)
