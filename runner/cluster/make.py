@@ -14,7 +14,7 @@ from distsgd.runner.cluster.links import Link, Network, make_link
 from distsgd.runner.cluster.regions import region_links
 from distsgd.runner.cluster.rings import LIBRARIES
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.settings.config import select
+from distsgd.runner.settings.config import USUAL_GRADIENT_S, select
 from distsgd.runner.settings.identity import ledger
 from distsgd.runner.settings.schema import Config, Node
 
@@ -175,9 +175,9 @@ def check(config: Config) -> None:
         node["trace"] = str(Path(node["trace"]).expanduser().resolve())
     seconds_of(config)(0, 0)
     # A user's own cluster file is not in the ledger, so the cost overrides its time without an error.
-    default = ledger().get(f"cluster/{config.choices.get('cluster')}", {}).get("compute.seconds")
+    is_built_in = f"cluster/{config.choices.get('cluster')}" in ledger()
     cost_s = cost(config).seconds_per_gradient
-    if cost_s is not None and default is not None and node.get("seconds") not in (None, default):
+    if cost_s is not None and is_built_in and node.get("seconds") not in (None, USUAL_GRADIENT_S):
         problem = f"has no effect because cost.seconds_per_gradient={cost_s} overrides it"
         raise ConfigError("cluster.compute.seconds", node["seconds"], problem, "set cost.seconds_per_gradient instead")
     vector_bytes(cost(config), None if config.timing_only else 1)
