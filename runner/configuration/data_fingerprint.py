@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 from functools import lru_cache, partial, wraps
 from itertools import chain
@@ -122,14 +122,12 @@ def of_data(config: Config, dataset: Dataset) -> tuple[str, str] | None:
     """Return the name and fingerprint of the user's data. Files named in their classes' settings count too."""
     from distsgd.runner.data.fingerprint import of_content
 
-    named = _named(config)
+    named = data_files(config)
     results_dir = Path(config.get("results_dir", "results")).absolute()
     fingerprint = of_content_of(dataset, config)
     if not hasattr(dataset, "fingerprint"):
         fingerprint = of_content(fingerprint, _of_files(named, results_dir))
-    own = own_targets(config)
-    groups = [config[group] for group in GROUPS if group != "dataset" and own.intersection(targets(config.get(group)))]
-    if given := tuple(path for group in groups for path in _inputs(group, results_dir)):
+    if given := given_files(config):
         fingerprint = of_content(fingerprint, _of_files(given, results_dir if any(map(Path.is_dir, given)) else None))
     if fingerprint is None:
         return None
@@ -139,6 +137,13 @@ def of_data(config: Config, dataset: Dataset) -> tuple[str, str] | None:
     return next((path.resolve().name for path in (*named, *given)), fallback), short
 
 
+def given_files(config: Config, groups: Iterable[str] = GROUPS) -> tuple[Path, ...]:
+    """Return the files and folders that the settings of the user's parts name, apart from the dataset's."""
+    own, results_dir = own_targets(config), Path(config.get("results_dir", "results")).absolute()
+    nodes = [config[group] for group in groups if group != "dataset" and own.intersection(targets(config.get(group)))]
+    return tuple(path for node in nodes for path in _inputs(node, results_dir))
+
+
 def _inputs(node: dict[str, Any], results_dir: Path) -> list[Path]:
     """Return the files that the settings of a user's part name, and the folders that are not for its output."""
     inputs = {key: value for key, value in flat(node) if not OF_OUTPUT.search(key)}
@@ -146,7 +151,7 @@ def _inputs(node: dict[str, Any], results_dir: Path) -> list[Path]:
     return [path for path in _paths(node) if path in folders or os.path.isfile(path)]  # noqa: PTH113
 
 
-def _named(config: Config) -> tuple[Path, ...]:
+def data_files(config: Config) -> tuple[Path, ...]:
     """Return the files and folders in the dataset's settings. A pretrained model's tokenizer is none of them."""
     settings = config.dataset | {"tokenizer": None} if config.fine_tunes else config.dataset
     return tuple(path for path in _paths(settings) if os.path.exists(path))  # noqa: PTH110 - a text may be too long
@@ -177,7 +182,7 @@ def of_content_of(dataset: Dataset, config: Config) -> str | None:
             batch = batches(0)
             seen = of_tensors(labels, *batch, *next(iter(dataset.test_batches(500))))
         count = max(len(labels), dataset.test_size)
-        if _named(config) or count <= 500:
+        if data_files(config) or count <= 500:
             return seen
         if count * batch[0][0].nbytes > MOST_READ:
             runs = Path(config.results_dir).expanduser() / "runs"

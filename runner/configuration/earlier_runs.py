@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from distsgd.core.conf import names
 from distsgd.core.conf.build import renamed
-from distsgd.runner.configuration import code_fingerprint, inherited, measured_with, provenance, run_variables
+from distsgd.runner.configuration import code_fingerprint, inherited, inputs, measured_with, provenance, run_variables
 from distsgd.runner.data.files import note, notes
 from distsgd.runner.errors import require
 from distsgd.runner.runs import checkpoints, configured
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
 type Load = Callable[[Config], Dataset]
 FOUND_BY = "found_by.json"  # in a run without fingerprints
+FOUND_WITH = "found_with.json"  # in a run that has not recorded its inputs
 
 
 def identify(config: Config, colon_targets: list[str], dataset: "Dataset | None", load: Load) -> None:
@@ -35,7 +36,43 @@ def identify(config: Config, colon_targets: list[str], dataset: "Dataset | None"
 
     `colon_targets` were written as module:Class. `load` gives the data of a configuration with other settings.
     """
+    inputs.record(config, dataset)
+    found = {inputs.KEY: inputs.fingerprint(config.inputs)} if config.inputs else {}
+    earlier = copy.deepcopy(config) if found else None
+    config.update(found)
+    _identify(config, colon_targets, dataset, load)
+    if earlier is None or config.rerun or run_folder(config).exists():
+        return
+    earlier[inputs.KEY], saved_notes = UNKNOWN, {**notes}
+    _identify(earlier, colon_targets, dataset, load)
+    if _lacks_inputs(folder := run_folder(earlier), earlier) and _belongs_to(found, folder / FOUND_WITH, config):
+        config.clear()
+        config.update(earlier)
+        note("an earlier version made this run and did not record what your code read; rerun=true runs it again")
+    else:
+        notes.clear()
+        notes.update(saved_notes)
 
+
+def _lacks_inputs(folder: Path, config: Config) -> bool:
+    """Return whether the folder's run is from a version that recorded no inputs, and not one that has none."""
+    with contextlib.suppress(ValueError):
+        stored = configured.read_only(RunFolder(folder).config_file)
+        return _is_reusable(folder, config) and ("inputs" not in stored or stored.input_fingerprint == UNKNOWN)
+    return False
+
+
+def _belongs_to(found: dict[str, str], file: Path, config: Config) -> bool:
+    """A run that lacks some fingerprints belongs to those that first find it. The file keeps them."""
+    if (read_json(file) or found) != found:
+        return False
+    if not config.dry_run:
+        with contextlib.suppress(OSError):  # another user's run
+            write_json(file, found)
+    return True
+
+
+def _identify(config: Config, colon_targets: list[str], dataset: "Dataset | None", load: Load) -> None:
     def fingerprint(each: Config) -> None:
         whole_text = _with_whole_text(each, load) if getattr(dataset, "is_sampled", False) else None
         _fingerprint(each, whole_text or dataset)
@@ -116,10 +153,7 @@ def _predates_sampling(config: Config) -> bool:
 
 
 def _fingerprint(config: Config, dataset: "Dataset | None") -> None:
-    """Record the fingerprints. Mark those as unknown that the stored run lacks.
-
-    Such a run belongs to the files that first find it.
-    """
+    """Record the fingerprints. Mark those as unknown that the stored run lacks."""
     provenance.record(config, dataset)
     if config.rerun or code_fingerprint.edits_built_in(config):
         return
@@ -128,11 +162,8 @@ def _fingerprint(config: Config, dataset: "Dataset | None") -> None:
         earlier = config | dict.fromkeys(found, UNKNOWN)
         if not found or run_folder(config).exists() or not _is_reusable(folder := run_folder(earlier), config):
             continue
-        if (read_json(folder / FOUND_BY) or found) == found:
+        if _belongs_to(found, folder / FOUND_BY, config):
             config.update(earlier)
-            if not config.dry_run:
-                with contextlib.suppress(OSError):  # another user's run
-                    write_json(folder / FOUND_BY, found)
     if config.graph_fingerprint == UNKNOWN:
         problem = "an earlier version made this run and did not record its graph; rerun=true runs it again"
         note(f"topology={chosen(config, 'topology')}: {problem}")

@@ -11,7 +11,7 @@ import shlex
 from distsgd.core.conf import secrets
 from distsgd.core.network import tls
 from distsgd.errors import require
-from distsgd.runner.configuration import run_variables
+from distsgd.runner.configuration import inputs, run_variables
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.runs.files import read_json
 from distsgd.runner.runs.folder import RunFolder
@@ -34,8 +34,8 @@ def exports() -> list[str]:
 
 def passed_by_name(configs: list[Config]) -> list[str]:
     """Return the variables of this shell that the jobs of these runs need, and that no file may hold."""
-    needed = {name for config in configs for name in needed_secrets(config) if name in os.environ}
-    return sorted(needed | {name for name in _of_runs() if not _is_plain(name)})
+    needed = {name for config in configs for name in (*needed_secrets(config), *inputs.variables(config))}
+    return sorted(needed & {*os.environ} | {name for name in _of_runs() if not _is_plain(name)})
 
 
 def needed_secrets(config: Config) -> list[str]:

@@ -1,8 +1,8 @@
 """Record which code and data made a run, and explain how it differs from earlier runs with the same settings.
 
-The fingerprints of the code, the graph, the split and the data are part of a run's identity. Installed code and what is
-built in and unedited have none. `code_fingerprint`, `graphs`, `samplers` and `data_fingerprint` compute them.
-`data` names the data in reports.
+The fingerprints of the code, its inputs, the graph, the split and the data are part of a run's identity. Installed code
+and what is built in and unedited have none. `code_fingerprint`, `inputs`, `graphs`, `samplers` and `data_fingerprint`
+compute them. `data` names the data in reports.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from distsgd.core.conf import names, secrets
 from distsgd.core.conf.build import locate, parameters_of, targets
-from distsgd.runner.configuration import code_fingerprint, data_fingerprint
+from distsgd.runner.configuration import code_fingerprint, data_fingerprint, inputs
 from distsgd.runner.configuration.code_fingerprint import is_own, of_code, own_targets
 from distsgd.runner.configuration.graphs import check_graph
 from distsgd.runner.errors import ConfigError
@@ -45,14 +45,15 @@ def record(config: Config, dataset: Dataset | None) -> None:
 
 
 def _refuse_default_files(config: Config) -> None:
-    """A file that is only a default argument of the user's code may be an input or an output, so we cannot hash it."""
-    own = own_targets(config)
+    """A default argument's file that is not read while its part is built may be an input or an output."""
+    own, read = own_targets(config), {*map(os.path.abspath, config.inputs.get("files", ()))}
     for group in (each for each in GROUPS if each not in BY_CONTENT):
         if (target := (config.get(group) or {}).get("_target_")) not in own:
             continue
         for name, parameter in parameters_of(locate(target, group)).items():
             path = parameter.default
-            if name not in config[group] and isinstance(path, str | Path) and os.path.isfile(path):  # noqa: PTH113
+            is_file = isinstance(path, str | Path) and os.path.isfile(path)  # noqa: PTH113
+            if name not in config[group] and is_file and os.path.abspath(path) not in read:  # noqa: PTH100
                 problem = f"its default is the file {path}, whose edits would give no new run"
                 remedy = f"type {group}.{name}={path} if that is an input, or else name it inside your code"
                 raise ConfigError(f"{group}.{name}", ..., problem, remedy)
@@ -79,8 +80,9 @@ def keep_files(config: Config) -> None:
 
 
 def check(config: Config) -> None:
-    """Fail if the user's code or graph has changed since the run was configured."""
+    """Fail if the user's code, its inputs or the graph have changed since the run was configured."""
     code_fingerprint.check(config)
+    inputs.check(config)
     check_graph(config)
 
 
@@ -113,6 +115,8 @@ def succeeds(folder: Path, config: Config, siblings: Siblings) -> str:
 def _what_has_changed(earlier: Config, config: Config) -> str:
     if earlier.code != config.code:
         return "code has"
+    if earlier.input_fingerprint != config.input_fingerprint and earlier.data_fingerprint == config.data_fingerprint:
+        return f"code's input ({inputs.difference(earlier.inputs, config.inputs)}) has"
     if earlier.split_fingerprint != config.split_fingerprint and earlier.data_fingerprint == config.data_fingerprint:
         return "split has"
     return "data have" if earlier.graph_fingerprint == config.graph_fingerprint else "graph has"

@@ -54,11 +54,11 @@ def _repeats(group: str, config: Config, dataset: Dataset) -> bool:
     if group != "dataset":
         make = _weights if group == "model" else _split
         first = make(config, dataset)
-        with _imported_anew(config, group):
+        with imported_anew(config[group]):
             return first == make(config, dataset)
     if data_fingerprint.is_stored(config.data_fingerprint, Path(config.results_dir).expanduser() / "runs"):
         return True  # an earlier command got the same data, and loading them may take long
-    with _imported_anew(config, group):
+    with imported_anew(config[group]):
         return _data(config, dataset) == _data(config, data.load(config.dataset))
 
 
@@ -84,13 +84,13 @@ def _weights(config: Config, dataset: Dataset) -> str:
 
 
 @contextmanager
-def _imported_anew(config: Config, group: str) -> Iterator[None]:
+def imported_anew(nodes: object) -> Iterator[None]:
     """Import the user's modules again, as a new process does, because they may draw numbers on import."""
     with ExitStack() as undo:
         loaded = _own_modules()
         undo.callback(sys.modules.update, {name: sys.modules.pop(name) for name in loaded})
         with suppress(Exception):
-            for target in targets(config[group]):
+            for target in targets(nodes):
                 names.load(names.full(target))
             loaded = []
         if loaded:  # some modules can be imported only once, such as those that register a model

@@ -55,7 +55,7 @@ def resolve(composed: Composed) -> Config:
     launcher.resolve_settings(config)
     _resolve_outputs(config)
     _check_torch(config)  # this imports torch, so the quick checks come first
-    from distsgd.runner.configuration import rehearsal, repeating, shared_method
+    from distsgd.runner.configuration import rebuilding, rehearsal, repeating, shared_method
 
     resolve_method(config)
     if config.is_analytic:
@@ -68,7 +68,8 @@ def resolve(composed: Composed) -> Config:
         fine_tuning.prepare(config)
     elif not config.timing_only:
         tokenizing.prepare(config)
-    dataset = None if config.timing_only else dataset_of(config)
+    with rebuilding.loading_data(config):
+        dataset = None if config.timing_only else dataset_of(config)
     fine_tuning.choose_rate(config, dataset)
     steps_per_epoch = _resolve_batches(config, dataset)
     run_length.convert_to_epochs(config, steps_per_epoch)

@@ -83,6 +83,11 @@ def in_settings(config: Config) -> dict[str, str]:
     return _recorded(in_setup(config)) | _own(config)
 
 
+def given(config: Config) -> dict[str, str]:
+    """Return all variables to which the settings give a value."""
+    return in_setup(config) | _own(config)
+
+
 def in_setup(config: Config) -> dict[str, str]:
     """Return the variables that the lines of `launcher.setup` assign, each with the first word of its value."""
     return dict(ASSIGNMENT.findall("\n".join(config.launcher.get("setup") or ())))

@@ -28,7 +28,7 @@ SHARING_S = 60.0  # so long may the others take to show that they share node 0's
 COMMIT = "the commit of distsgd"
 NAMES = {"code": "the fingerprint of your code", "data_fingerprint": "the fingerprint of the data"}
 NAMES |= {"graph_fingerprint": "the fingerprint of the graph", "split_fingerprint": "the fingerprint of the split"}
-NAMES |= {"measured_with": "what decides the times"}
+NAMES |= {"input_fingerprint": "the fingerprint of what your code reads", "measured_with": "what decides the times"}
 MOST_DIFFERENCES = 8
 
 

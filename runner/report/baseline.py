@@ -12,7 +12,7 @@ from distsgd.runner.runs.run import Run
 _TASK = ("experiment", "dataset", "data_fingerprint", "model")
 _MACHINE = ("launcher", "device", "gpu", "gpus_per_node", "cost", "time_as_for")
 _TASK_SETTINGS = ("dataset.", "model.", "problem.", "cost.", "cluster.compute.seconds=", "threads_per_worker=")
-_PREFERRED = ("code", "seed")
+_PREFERRED = ("input_fingerprint", "code", "seed")
 NOTE = (
     "Speed-up over one machine compares a run with the best run on one node: how many times sooner does it reach the "
     "best score that both reach? Times between evaluations are interpolated."

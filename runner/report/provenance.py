@@ -1,4 +1,4 @@
-"""Mark the runs of a report that were made with different versions of the same code, data, graph or split."""
+"""Mark the runs of a report that were made with different versions of the same code, inputs, data, graph or split."""
 
 import contextlib
 from collections import Counter
@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from pathlib import Path, PurePosixPath
 
 from distsgd.core.conf import names
-from distsgd.core.conf.build import targets
+from distsgd.core.conf.build import Node, targets
 from distsgd.runner.runs import archives, configured, kept_files
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
@@ -93,6 +93,8 @@ def _named(row: Row, key: str) -> list[Key]:
         return [part("topology", "workers")]
     if key == "split_fingerprint":
         return [part("sampling", "seed", "workers", "data_fingerprint")]
+    if key == "input_fingerprint":
+        return [tuple(map(row.get, SETUP)), *((str(parts),) for parts in [_users_parts(row)] if parts)]
     if key == "code":
         modules = _users_modules(row)
         return [tuple(map(row.get, SETUP)), modules or (row.get("algorithm"),)]
@@ -101,11 +103,19 @@ def _named(row: Row, key: str) -> list[Key]:
 
 def _users_modules(row: Row) -> Key:
     """Return the modules outside distsgd that a run's configuration names."""
-    found: set[str] = set()
+    return tuple(sorted({target.rpartition(".")[0] for target in targets(_users_parts(row)) if _is_users(target)}))
+
+
+def _users_parts(row: Row) -> list[Node]:
+    """Return the groups of a run's configuration that name such a module."""
     with contextlib.suppress(ValueError, KeyError):
         config = configured.read_only(RunFolder(row["run"].folder).config_file)
-        found = {target.rpartition(".")[0] for target in targets([config.get(group) for group in GROUPS])}
-    return tuple(sorted(name for name in found if name.partition(".")[0] not in (names.PACKAGE, "torch", *names.ROOMS)))
+        return [config[group] for group in GROUPS if any(map(_is_users, targets(config.get(group))))]
+    return []
+
+
+def _is_users(target: str) -> bool:
+    return target.partition(".")[0] not in (names.PACKAGE, "torch", *names.ROOMS)
 
 
 def _version(row: Row, key: str) -> str:

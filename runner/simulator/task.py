@@ -10,6 +10,7 @@ from itertools import starmap
 import torch
 
 from distsgd.core.resources import cores
+from distsgd.runner.configuration import inputs
 from distsgd.runner.configuration.factories import make_sampler, make_task, problem_on
 from distsgd.runner.configuration.shared_data import batches_draw
 from distsgd.runner.data.clients import Shards
@@ -39,6 +40,8 @@ class Task:
             self._on_host, problem = (
                 make_task(config, device) if data is None else (data, problem_on(data, config, device))
             )
+            if data is None:
+                inputs.check_anew(config, self._on_host)
             self.dataset = dataset_on(self._on_host, config, device, problem.dtype)
         else:
             self._on_host, self.dataset = like._on_host, like.dataset

@@ -15,6 +15,7 @@ from distsgd.core.real.driver import iterates
 from distsgd.core.real.mesh import Mesh, SharedBatchQueue
 from distsgd.core.survival import methods_in, steps_ahead, steps_in_place
 from distsgd.runner.cluster import make
+from distsgd.runner.configuration import inputs
 from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import (
     make_algorithm,
@@ -124,6 +125,8 @@ def assemble(config: Config, device: torch.device, mesh: Mesh | None = None) -> 
     mesh = mesh or Mesh(config.gpus_per_worker, str(config.backend), config.servers, config.asynchronous)
     assert mesh.ranks == config.ranks, f"{mesh.ranks} training processes, expected {config.ranks}"
     dataset, problem = make_task(config, device, mesh.rank)
+    if mesh.rank == 0:
+        inputs.check_anew(config, dataset)
     problem.x0 = problem.start_of(mesh.worker)
     if is_large(problem.dimension) and not config.asynchronous:
         problem.keep_no_copy(partial(make_model, config, dataset))

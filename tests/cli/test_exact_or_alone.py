@@ -273,11 +273,22 @@ def test_an_edited_json_argument_begins_a_new_run(machines, then):
     assert "config.json has changed, so this begins A NEW RUN" in output
 
 
+def test_an_edited_file_that_the_script_finds_by_itself_begins_a_new_run(machines):
+    first = machines.add()
+    (first.folder / "conf").mkdir()
+    (settings := first.folder / "conf/loss.toml").write_text("factor = 1")
+    reads = "import tomllib; objective.FACTOR = tomllib.load(open('conf/loss.toml', 'rb'))['factor']"
+    bare_start(machines, words := written(machines, before=reads), first, stops=True)
+    settings.write_text("factor = 2")
+    assert "conf/loss.toml has changed, so this begins A NEW RUN" in bare_start(machines, words, first)
+
+
 CONTINUED = {
     "reads it": SETTINGS,
     "changes its folder": f"{SETTINGS}; os.mkdir(new := f'run-{{time.time_ns()}}'); os.chdir(new)"
     "; os.symlink('../batches', 'batches'); os.symlink('../result.pt', 'result.pt')",
     "only writes it": "import sys; print(time.time(), file=open(sys.argv[1], 'w'))",
+    "notes its start in it": f"{SETTINGS}; json.dump({{'factor': 1, 'at': time.time()}}, open(sys.argv[1], 'w'))",
     "replaces it at its exit": f"{SETTINGS}; import atexit; atexit.register(os.replace, 'draft', sys.argv[1])"
     "; json.dump({'factor': 1, 'at': time.time()}, open('draft', 'w'))",
 }

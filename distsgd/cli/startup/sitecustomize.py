@@ -78,7 +78,8 @@ def is_explained(error: BaseException) -> bool:
 def watch_files() -> None:
     with contextlib.suppress(ImportError, SyntaxError):  # this Python lacks distsgd
         importlib.import_module("distsgd.integrations.muting.stages").MUTING.start()
-        importlib.import_module("distsgd.core.json_arguments").JSON_ARGUMENTS.watch()
+        if importlib.import_module("distsgd.core.joined").joined().rank == 0:  # it decides whether a run continues
+            sys.addaudithook(importlib.import_module("distsgd.core.own_code").SETTINGS_FILES)
 
 
 def note_missing_module() -> None:
