@@ -1,4 +1,6 @@
-"""Local SGD for clients with unequal data. With `clients`, each round takes a sample of them.
+"""FedAvg, FedProx and SCAFFOLD as steps of workers without a server, which is what a user's own loop can drive.
+
+`run-experiment` uses `algorithms.fedavg`, and these only for the runs that were begun with them.
 
 FedAvg, McMahan et al., AISTATS 2017, arXiv:1602.05629, Algorithm 1, with the same number of steps for all:
 

@@ -79,11 +79,8 @@ class Stepwise(ABC):
 
     async def run(self, worker: Worker) -> AsyncGenerator[Vector]:
         s: Any = worker.restore(None if worker.resumes else self.begin(worker, worker.initial()))
-        of_a_client = (self.round_steps or 1) if worker.clients > 1 else 1
         while await worker.has_work():
             await self.step(worker, s)
-            if of_a_client > 1 and worker.progress % of_a_client == 0:
-                worker.forget()  # the next client must not get this one's momentum
             yield self.iterate(s)
         if await self.settle(worker, s):
             yield self.iterate(s)

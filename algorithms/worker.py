@@ -186,11 +186,14 @@ class Worker(Protocol):
 
     @property
     def clients(self) -> int:
-        """The number of clients that this worker hosts. Without the setting `clients`, it is its only one."""
+        """The number of clients that this worker hosts. If a method reads this, each client stays on one worker."""
 
     @property
     def client(self) -> Tensor:
         """The last mini-batch's client among these, as a tensor of shape (1,). Use it to pick a row of a matrix."""
+
+    def take_part(self, method: Any) -> AsyncGenerator[Vector]:
+        """Run the rounds of a `Federated` method, and yield the server's model after each."""
 
     def skip(self) -> None:
         """Skip the next mini-batch. The schedule advances as if a step had been taken."""

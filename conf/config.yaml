@@ -23,8 +23,9 @@ nodes: 4                   # training nodes; a worker is a node unless algorithm
 gpus_per_node: null        # processes per node; null: 1, but launcher.gpus_per_node on SLURM, or a named cluster's
 epochs: 10
 steps: null                # the length of the run in iterations, instead of epochs
+rounds: null               # the length of the run in rounds, instead of epochs
 tokens: null               # the length of the run in tokens, instead of epochs
-clients: null              # the shards of federated learning; each worker draws one in a round; null: one for each worker
+clients: null              # the shards of federated learning; a round draws as many as there are workers; null: just so many
 batch_size: null           # per GPU (per process on a CPU); null: min(32, training samples // (8 x total GPUs))
 seed: 0
 device: auto               # auto | cpu | cuda
@@ -38,6 +39,7 @@ offload: false             # keep the method's own state, such as DiLoCo's ancho
 evaluation:
   every: 1                 # epochs between evaluations; may be a fraction such as 0.25. The end is always evaluated
   every_steps: null        # iterations between evaluations, instead of epochs
+  every_rounds: null       # or rounds. With clients or a federated method, an evaluation is always at a round's end
   batch_size: 500
   model: auto              # the model whose score is shown: mean (the workers' average) | workers (each worker's own) |
                            # centre (the server's); auto: centre if the method has one, else mean

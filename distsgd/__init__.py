@@ -16,9 +16,10 @@ from distsgd.errors import ConfigError, DistsgdError, LoopError, RunFailedError
 __all__ = ["DistributedOptimizer", "Run", "plot", "run", "runs", "simulate", "sweep", "table"]
 __all__ += ["ConfigError", "DistsgdError", "LoopError", "RunFailedError"]
 __all__ += ["Algorithm", "Encoding", "Group", "Handle", "Mixing", "State", "Stepwise", "Topology", "Worker"]
-__all__ += ["Dataset", "InMemory", "Span"]
+__all__ += ["Client", "Dataset", "Federated", "InMemory", "Server", "Span"]
 MODULES = {
     "algorithms.compression.encoding": ["Encoding"],
+    "algorithms.rounds": ["Client", "Federated", "Server"],
     "algorithms.stepwise": ["State", "Stepwise"],
     "algorithms.topology": ["Mixing", "Topology"],
     "algorithms.worker": ["Algorithm", "Group", "Handle", "Worker"],
@@ -33,6 +34,7 @@ MODULES = {
 
 if TYPE_CHECKING:
     from distsgd.algorithms.compression.encoding import Encoding
+    from distsgd.algorithms.rounds import Client, Federated, Server
     from distsgd.algorithms.stepwise import State, Stepwise
     from distsgd.algorithms.topology import Mixing, Topology
     from distsgd.algorithms.worker import Algorithm, Group, Handle, Worker

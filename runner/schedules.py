@@ -7,7 +7,7 @@ The factor depends only on the step, so a resumed run needs no history, and a st
 import bisect
 import math
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from distsgd.core.conf.build import build, parameters_of
@@ -21,6 +21,7 @@ class Span:
     epochs: float
     iterations_per_epoch: int
     reference_factor: float  # reference_lr / lr: where the papers' warm-up starts
+    round_steps: int = 1  # the steps that a round counts as
 
 
 @dataclass
@@ -31,8 +32,12 @@ class Constant:
     warmup_epochs: float = 0
     start_factor: float | None = None
     warmup_steps: int | None = None
+    warmup_rounds: int | None = field(default=None, kw_only=True)
 
     def __post_init__(self) -> None:
+        if self.warmup_rounds is not None:
+            require(self.warmup_rounds >= 0, "schedule.warmup_rounds", self.warmup_rounds, "must be 0 or more")
+            self.warmup_steps = self.warmup_rounds * self.span.round_steps
         if self.warmup_steps is not None:
             require(self.warmup_steps >= 0, "schedule.warmup_steps", self.warmup_steps, "must be 0 or more")
             self.warmup_epochs = self.warmup_steps / self.span.iterations_per_epoch
@@ -59,9 +64,14 @@ class Steps(Constant):
 
     milestones: tuple[float, ...] = (30, 60, 80)
     gamma: float = 0.1
+    milestone_rounds: list[int] | None = field(default=None, kw_only=True)
 
     def __post_init__(self) -> None:
         super().__post_init__()
+        if (rounds := self.milestone_rounds) is not None:
+            ascend = [0, *rounds] == sorted([0, *rounds])
+            require(ascend, "schedule.milestone_rounds", [*rounds], "must be rounds in increasing order")
+            self.milestones = tuple(each * self.span.round_steps / self.span.iterations_per_epoch for each in rounds)
         self.milestones = tuple(self.milestones)
         ascend = [0, *self.milestones] == sorted([0, *self.milestones])
         require(ascend, "schedule.milestones", list(self.milestones), "must be epochs in increasing order")
@@ -85,6 +95,21 @@ class Cosine(Constant):
         length = max(self.span.epochs - self.warmup_epochs, 1e-12)
         progress = min(max(epoch - self.warmup_epochs, 0.0) / length, 1.0)
         return self.final_factor + (1 - self.final_factor) * (1 + math.cos(math.pi * progress)) / 2
+
+
+@dataclass
+class Exponential(Constant):
+    """Linear warm-up, then a factor of gamma after each round. Without rounds, that is after each step."""
+
+    gamma: float = 0.998
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        require(0 < self.gamma <= 1, "schedule.gamma", self.gamma, "must be above 0, and at most 1")
+
+    def decay(self, epoch: float) -> float:
+        steps = round((epoch - self.warmup_epochs) * self.span.iterations_per_epoch)
+        return self.gamma ** (max(0, steps) // self.span.round_steps)
 
 
 class Factors:

@@ -107,8 +107,12 @@ def in_own_loop(folder: str, config: Config, is_elastic: bool = False) -> tuple[
     return short_life(Path(folder), plain_sgd, settings, steps_of(config))
 
 
+def has_server(config: Config) -> bool:
+    return bool(config.servers) or config.is_federated
+
+
 def in_a_run(config: Config) -> tuple[float, float]:
-    """Do the same for a method with a parameter server, which only run-experiment has. The server needs no GPU."""
+    """Do the same for a method with a server, which only run-experiment has. A parameter server needs no GPU."""
     with phases() as (peaks, end):
         parts = assemble(config, torch.device("cpu"))
         for _ in parts.iterates():
@@ -128,7 +132,9 @@ def count_all(rank: int, ranks: int, folder: str, jobs: Sequence[tuple[Config, b
     dist.init_process_group("gloo", f"file://{folder}/store", timedelta(minutes=5), ranks, rank)
     results = []
     for number, (config, is_elastic) in enumerate([jobs[0], *jobs]):  # the first is a warm-up
-        results.append(in_a_run(config) if config.servers else in_own_loop(f"{folder}/{number}", config, is_elastic))
+        results.append(
+            in_a_run(config) if has_server(config) else in_own_loop(f"{folder}/{number}", config, is_elastic)
+        )
         gc.collect()
         gc.freeze()  # the next collection need not look at these objects again
     dist.destroy_process_group()
@@ -162,7 +168,7 @@ def rows_of(wanted: Sequence[Words]) -> list[memory.Counted]:
     for words in wanted:
         with contextlib.suppress(ConfigError):
             planned[words] = config = configured(words, PLANNED)
-            trained = configured((*words, f"steps={steps_of(config)}"), TRAINED) if config.servers else config
+            trained = configured((*words, f"steps={steps_of(config)}"), TRAINED) if has_server(config) else config
             jobs[words, False] = trained
             if _survives(config) and words == _proxy(words):
                 jobs[words, True] = config

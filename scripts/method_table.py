@@ -95,6 +95,8 @@ def caller() -> int | None:
     task = None
     while frame is not None and (frame.f_code.co_filename.startswith(ALGORITHMS) or frame.f_code in UPDATES):
         frame, task = frame.f_back, frame
+    if task is not None and {"client", "server"} & {*task.f_locals}:  # worker 0 hosts a federated server
+        return int(task.f_locals["client"].worker) if "client" in task.f_locals else 0
     worker = None if task is None else task.f_locals.get("worker")  # a compression may have no worker
     return None if worker is None else int(worker.rank)
 
@@ -122,7 +124,7 @@ def count(option: str) -> tuple[list[dict[str, float]], dict[str, float]]:
 
     def yielded(worker: VirtualWorker, x: torch.Tensor) -> None:
         mine = counts[worker.rank]
-        mine["steps"] += 1
+        mine["steps"] += config.round_steps if config.is_federated else 1
         mine["bytes"] = worker.breakdown.bytes_sent
         if mine["steps"] % steps == 0:
             marks.setdefault(mine["steps"], Counter()).update(mine)
@@ -198,7 +200,7 @@ def watch(member: VirtualWorker, counts: Counts) -> None:
     counted("send", lambda *_: ("messages", 1))
     counted("exchange", lambda outgoing, *_, **__: ("messages", len(outgoing)))
     counted("all_reduce", lambda x, group, **_: ("all-reduces", len(group.ranks) > 1))
-    counted("gradient", lambda x, mean_over=None: ("all-reduces", mean_over is not None and len(mean_over.ranks) > 1))
+    counted("gradient", lambda x, mean_over=None, **_: ("all-reduces", bool(mean_over) and len(mean_over.ranks) > 1))
 
 
 def row(option: str) -> list[str]:
@@ -209,7 +211,7 @@ def row(option: str) -> list[str]:
     for form in (sent, touched):
         texts = dict.fromkeys(map(form, phases))
         cells.append(", then ".join(texts) + (f"; server: {form(served)}" if served else ""))
-    source = paper(option, sys.modules[target.__module__].__doc__ or "")
+    source = paper(option, f"{sys.modules[target.__module__].__doc__} {target.__doc__}")
     waits = "synchronous" if getattr(target, "synchronous", True) else "asynchronous"
     return [f"`{option}`", source, waits, *cells, keys(node, selected)]
 

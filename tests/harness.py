@@ -23,6 +23,7 @@ from distsgd.runner.training.components import Parts, assemble
 SMALL = ("dataset=digits", "model=mlp", "model.hidden=[16]", "batch_size=8", "device=cpu", "evaluation.every=1000")
 ONE_BY_ONE = ("launcher=simulated", "problem.batched=false")  # the simulator then has the bits of real processes
 DOUBLE = ("problem.dtype=float64",)
+FEDERATED = ("fedadam", "fedavg", "fedavgm", "fednova", "fedprox", "median", "scaffold", "trimmed_mean")
 HEAVY_BALL = ("optimizer.nesterov=false", "optimizer.momentum=0.9", "optimizer.weight_decay=0.01")
 
 
@@ -31,6 +32,11 @@ def configure(*overrides: str, results_dir: str | Path | None = None) -> Config:
     with tempfile.TemporaryDirectory() as folder:
         [(config, _)] = compose(Request.of([*overrides, f"results_dir={results_dir or folder}"]))
         return resolve(config)
+
+
+def update_steps(config: Config) -> int:
+    """Return the steps from one iterate to the next. A federated method has one for each round."""
+    return config.round_steps if config.is_federated else 1
 
 
 def composed_parts(arguments: list[str]) -> list[list[ComposedRun]]:

@@ -12,6 +12,7 @@ from functools import cached_property
 from typing import Any
 
 from distsgd.algorithms.compression.encoding import Compression
+from distsgd.algorithms.rounds import Federated
 from distsgd.algorithms.stepwise import LocalSteps
 from distsgd.algorithms.topology import Graph, Topology
 from distsgd.algorithms.worker import Algorithm
@@ -29,6 +30,8 @@ from distsgd.errors import ConfigError, require
 AUTO = "auto"  # not in conf/, because `own_loop.auto` chooses one of the methods there
 Option = str | Mapping[str, Any]  # "top_k", or {"name": "top_k", "kept": 0.01}
 AnyGraph = Any  # an `Option`, a path, a function of the number of workers, or what `as_topology` takes
+BY_STEPS = {"fedavg": "FedAvg", "fedprox": "FedProx", "scaffold": "Scaffold"}  # a loop has no server
+OF_ROUNDS = ("local_epochs", "full_batch", "private")
 MISTAKEN = {"algorithm": "write method=", "timeout": "write timeout_s=", "lr": "set it on your own optimizer"}
 
 
@@ -108,6 +111,9 @@ def make_method(
     if hasattr(algorithm, "serve"):
         problem = "is asynchronous and needs a parameter server, which a training loop does not have"
         raise ConfigError("method", name, problem, "use run-experiment, or a method without a server, such as adpsgd")
+    if isinstance(algorithm, Federated):
+        problem = "needs a server and clients, which a training loop does not have"
+        raise ConfigError("method", name, problem, 'use run-experiment, or method="fedavg"')
     if check := getattr(algorithm, "check", None):
         check(workers)
 
@@ -178,6 +184,9 @@ def _algorithm(method: str | Algorithm, settings: Mapping[str, Any]) -> tuple[st
     """Return the method's name, the method, and the options that it selects in other groups."""
     if isinstance(method, str):
         file, defaults = _read("algorithm", method)
+        if method in BY_STEPS:
+            file = {key: value for key, value in file.items() if key not in OF_ROUNDS} | {"momentum": "keep"}
+            file["_target_"] = f"distsgd.algorithms.federated.{BY_STEPS[method]}"
         for key in sorted(settings.keys() & MISTAKEN.keys() - file.keys()):
             raise ConfigError(key, settings[key], "there is no such setting", MISTAKEN[key])
         node = {key: value for key, value in file.items() if key not in RUNNER_KEYS}
@@ -221,7 +230,8 @@ def _read(group: str, name: str) -> tuple[Node, dict[str, str]]:
 
 
 def _has_server(method: str) -> bool:
-    return hasattr(locate(read_option("algorithm", method)[0]["_target_"], "algorithm"), "serve")
+    kind = locate(read_option("algorithm", method)[0]["_target_"], "algorithm")
+    return hasattr(kind, "serve") or (isinstance(kind, type) and issubclass(kind, Federated) and method not in BY_STEPS)
 
 
 def _option(group: str, option: Option) -> tuple[str, Node]:

@@ -33,7 +33,7 @@ def split(
     words: Annotated[list[str], typer.Argument(help="The settings of the runs.", metavar="KEY=VALUE...")],
     output: Annotated[Path, options.output_option(str(DEFAULT))] = DEFAULT,
 ) -> None:
-    """Draw which worker has which classes.
+    """Draw which worker or client has which classes.
 
     It takes the settings of run-experiment, and trains nothing. A sweep gets one panel for each split, and an
     output that ends in .csv gets the numbers. Example: experiments split sampling=dirichlet alpha=0.1,1 nodes=16
@@ -47,10 +47,11 @@ def split(
     cells = compose(request.with_values({"dry_run": "true"}).as_sweep())
     shared = set.intersection(*({*typed} for _, typed in cells))
     counts: dict[str, NDArray[Any]] = {}
+    owner = "worker"
     for composed, typed in cells:
         make_provisional(composed)
         config = resolve(composed)
-        table = _counts(config)
+        table, owner = _counts(config), "client" if config.clients else owner
         if not any(table.shape == other.shape and (table == other).all() for other in counts.values()):
             own = [each.in_brief for each in typed if each not in shared and each.group != "topology"]
             counts[" ".join(own) or f"sampling={chosen(config, 'sampling')}"] = table
@@ -63,9 +64,9 @@ def split(
             for worker, own in enumerate(table.tolist())
             for label, count in enumerate(own)
         ]
-        options.put(csv_lines([["split", "worker", "class", "samples"], *rows]), output)
+        options.put(csv_lines([["split", owner, "class", "samples"], *rows]), output)
     else:
-        save(draw_splits(counts), output)
+        save(draw_splits(counts, owner), output)
         typer.echo(output)
 
 
@@ -84,4 +85,4 @@ def _counts(config: Config) -> NDArray[Any]:
     is_small = classes * len(shards) <= MOST_CELLS
     require(is_small, "dataset", chosen(config, "dataset"), f"has {classes:,} classes or documents, too many to draw")
     counts = torch.stack([labels[shard].bincount(minlength=classes) for shard in shards])
-    return counts.view(config.workers, -1, classes).sum(1).numpy()
+    return counts.view(config.clients or config.workers, -1, classes).sum(1).numpy()

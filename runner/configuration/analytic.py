@@ -29,7 +29,9 @@ def resolve_settings(config: Config) -> None:
     config["evaluation"]["train_samples"] = 0  # the loss is the training loss
     if config.evaluation.every == 1 and "evaluation.every" not in config.typed:
         steps = config.steps or round(STEPS_PER_EPOCH * config.epochs)
-        config["evaluation"]["every_steps"] = config.evaluation.every_steps or max(1, steps // EVALUATIONS)
+        key, length = ("every_rounds", config.rounds) if config.rounds else ("every_steps", steps)
+        if not (config.evaluation.every_steps or config.evaluation.every_rounds):
+            config["evaluation"][key] = max(1, length // EVALUATIONS)
     if config.launcher.simulated:
         config["record_every"] = config.record_every or 1000
     if problem.kind == "consensus" and config.evaluation.model == "auto":  # the mean model is at the optimum anyway
@@ -54,10 +56,10 @@ def _check_numbers(config: Config) -> None:
 def check_resolved(config: Config) -> None:
     """Refuse a problem that is too large, or that the method cannot solve."""
     dimension = config.problem["dimension"]
-    matrices = config.workers if config.problem.kind == "quadratic" else 1
+    matrices = config.clients or config.workers if config.problem.kind == "quadratic" else 1
     if matrices * dimension**2 > MOST_VALUES:
         most = math.isqrt(MOST_VALUES // matrices)
-        problem = f"the matrices of {config.workers} workers would take more than 1 GB"
+        problem = f"the matrices of {matrices:,} {'clients' if config.clients else 'workers'} would take more than 1 GB"
         raise ConfigError("problem.dimension", dimension, problem, f"use at most {most}")
     algorithm = make_algorithm(config)
     mixes = "parameters" in getattr(algorithm, "sends", {"parameters"}) and not getattr(

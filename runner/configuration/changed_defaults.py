@@ -5,6 +5,7 @@ It compares with the earlier run's config.yaml, so a default that changes needs 
 
 import contextlib
 from collections.abc import Iterator
+from itertools import filterfalse
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ from distsgd.runner.runs.configured import UNREADABLE
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import shorten
 from distsgd.runner.runs.siblings import Siblings
+from distsgd.runner.settings import corrections
 from distsgd.runner.settings.config import has, select
 from distsgd.runner.settings.identity import PROVENANCE, as_before, content, flat, is_outside
 from distsgd.runner.settings.schema import Config
@@ -28,12 +30,15 @@ def explanation(folder: Path, config: Config, siblings: Siblings) -> str:
     """Say why the new run in `folder` repeats the command of a finished or resumable run, or return ""."""
     if config.rerun or not (found := [*_predecessors(folder, config, siblings)]):
         return ""
-    changes, path = min(found, key=lambda each: len(each[0]))
+    changes, path, wrong = min(found, key=lambda each: len(each[0]))
     named = shorten(changes, MOST_NAMED)
-    return f"made again, because defaults or option files have changed ({named}); the earlier run is kept in {path}"
+    also = f"{wrong}, and " if wrong else ""
+    return (
+        f"made again, because {also}defaults or option files have changed ({named}); the earlier run is kept in {path}"
+    )
 
 
-def _predecessors(folder: Path, config: Config, siblings: Siblings) -> Iterator[tuple[list[str], Path]]:
+def _predecessors(folder: Path, config: Config, siblings: Siblings) -> Iterator[tuple[list[str], Path, str]]:
     added = {key for keys in ADDED_TO_STUDIES.values() for key in keys}
     typed = frozenset(key for key in config.typed if not is_outside(key)) - added
     for path, stored in siblings.like(config, _values, typed | {"seed", "data"}):
@@ -43,7 +48,11 @@ def _predecessors(folder: Path, config: Config, siblings: Siblings) -> Iterator[
             if path != folder and _is_same_command(earlier, config):
                 has_result = run.status() == "finished" or checkpoints.newest(path)
                 if has_result and (changes := _changes(earlier, config)):
-                    yield changes, path
+                    yield (
+                        changes,
+                        path,
+                        corrections.wrong([*filterfalse(earlier.corrections.__contains__, config.corrections)]),
+                    )
 
 
 def _values(config: Config, keys: frozenset[str]) -> frozenset[tuple[str, Any]]:

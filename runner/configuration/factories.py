@@ -10,7 +10,6 @@ from distsgd.core.conf.options import RUNNER_KEYS
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.schedules import Span
 from distsgd.runner.settings.corrections import method_as_begun
-from distsgd.runner.settings.identity import chosen
 from distsgd.runner.settings.schema import Config
 
 if TYPE_CHECKING:
@@ -41,13 +40,9 @@ def make_sampler(config: Config, dataset: Dataset) -> Sampler:
 
     config = Config(config)  # it may not be resolved yet
     share = config.evaluation.validation
-    round_steps = getattr(make_algorithm(config), "round_steps", None) if config.clients else 1
-    if type(round_steps) is not int or round_steps < 1:
-        problem = f"needs rounds after which all workers have the same model; {chosen(config, 'algorithm')} names none"
-        remedy = "use a method such as algorithm=fedavg, or give your own a property `round_steps` with their length"
-        raise ConfigError("clients", config.clients, problem, remedy)
+    method = make_algorithm(config) if config.clients or config.is_federated else None
     kept = trained_samples(dataset, share) if share else None
-    return sampler_of(config, dataset.train_labels, kept, round_steps, getattr(dataset, "train_clients", None))
+    return sampler_of(config, dataset.train_labels, kept, method, getattr(dataset, "train_clients", None))
 
 
 def make_task(config: Config, device: torch.device, rank: int = 0) -> tuple[Dataset, Problem]:
@@ -93,4 +88,6 @@ def make_optimizer(config: Config, iterations_per_epoch: int, problem: Problem, 
 
 def make_span(config: Config, iterations_per_epoch: int) -> Span:
     lr, reference_lr = config.optimizer["lr"], config.optimizer.get("reference_lr")
-    return Span(config.epochs, iterations_per_epoch, reference_lr / lr if reference_lr else 1.0)
+    return Span(
+        config.epochs, iterations_per_epoch, reference_lr / lr if reference_lr else 1.0, config.round_steps or 1
+    )

@@ -23,6 +23,7 @@ from distsgd.runner.settings.schema import Config, Node
 
 READ_BY_THE_RUNNER = ("lr", "momentum", "betas", "weight_decay")  # of an optimizer; its other defaults stay unsaid
 OF_THE_RUNNER = ("_target_", "reference_lr", "clip_norm")
+OF_ROUNDS = {"algorithm": ("local_epochs", "full_batch", "private"), "schedule": ("warmup_rounds", "milestone_rounds")}
 
 
 def drop_unused_settings(config: Config) -> None:
@@ -38,6 +39,7 @@ def drop_unused_settings(config: Config) -> None:
             is_used = key in required if group in ("dataset", "model") else _accepts(node, group, key)
             if not is_used and f"{group}.{key}" not in config.typed:
                 del node[key]
+    _drop_those_of_rounds(config, "schedule")
     if has_own_dataset(config):
         _drop_newer_dataset_settings(config)
     if not str(config.model.get("_target_")).startswith("distsgd.models."):
@@ -89,6 +91,19 @@ def drop_unused_method_settings(config: Config) -> None:
             if is_replaced and not is_typed and not _accepts(inner, f"algorithm.{part}", name):
                 del inner[name]
     _drop_newer_settings(config, "algorithm")
+    _drop_those_of_rounds(config, "algorithm")
+
+
+def _drop_those_of_rounds(config: Config, group: str) -> None:
+    """Keep a user's class that is based on an option such as `cosine` from inheriting unset keys that it lacks."""
+    node = config[group]
+    for key in (
+        node.keys() & OF_ROUNDS[group]
+        if not str(node.get("_target_")).startswith(("distsgd.runner.", "distsgd.algorithms.fedavg."))
+        else ()
+    ):
+        if not node[key] and f"{group}.{key}" not in config.typed and not _accepts(node, group, key):
+            del node[key]
 
 
 def _drop_newer_settings(config: Config, group: str) -> None:

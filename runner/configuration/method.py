@@ -12,6 +12,7 @@ from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.settings import corrections
 from distsgd.runner.settings.identity import chosen
 from distsgd.runner.settings.schema import Config
+lazy from distsgd.runner.configuration import rounds
 
 if TYPE_CHECKING:
     from distsgd.algorithms.worker import Algorithm
@@ -28,6 +29,7 @@ def resolve_method(config: Config) -> None:
     if config.offload:
         check_offload(algorithm, name)
     _check_failures(config, algorithm, name, is_compressed)
+    rounds.check(config, algorithm)
     config["asynchronous"] = not getattr(algorithm, "synchronous", True)
     _resolve_centre(config, algorithm, name)
     if config.asynchronous and config.backend == "nccl":

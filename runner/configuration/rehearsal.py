@@ -7,7 +7,10 @@ from dataclasses import replace
 import torch
 from torch import Tensor
 
+from distsgd.core.federated.parts import Parts
+from distsgd.core.layers import placed
 from distsgd.runner.configuration import data_fingerprint, fine_tuning, held_out, shared_data, shared_model, speedups
+from distsgd.runner.configuration.factories import make_algorithm, problem_on
 from distsgd.runner.configuration.launcher_rules import Rules, choice_of
 from distsgd.runner.data.arrays import check_range
 from distsgd.runner.data.dataset import Dataset, InMemory, has_targets
@@ -48,10 +51,17 @@ def check(config: Config, dataset: Dataset, launcher: Rules, steps: int) -> None
         note(f"model.weights={model['weights']}: without dry_run, it is downloaded unless it is there")
         model = model | {"weights": None}
     one_at_a_time = config.batch_size == config.problem.accumulate
-    trial = try_network(model, examples, (choice_of(config, "model"), setting), one_at_a_time)
-    if trial.needs_two_samples:
+    method = make_algorithm(config) if config.is_federated else None
+    may_be_one = one_at_a_time or any(getattr(method, key, None) for key in ("local_epochs", "full_batch"))
+    trial = try_network(model, examples, (choice_of(config, "model"), setting), may_be_one)
+    if trial.needs_two_samples and not one_at_a_time:
+        config["least_batch_size"] = 2
+    elif trial.needs_two_samples:
         problem = f"{name} has BatchNorm layers that cannot train on one sample at a time"
         raise ConfigError("batch_size", config.batch_size, problem, f"use batch_size={2 * config.batch_size} or more")
+    if private := getattr(method, "private", None):
+        built = problem_on(dataset, config | {"model": model}, torch.device("cpu"))
+        Parts(built.x0, placed(built.layers), built.buffers(), private)
     launcher.check_model(config, trial)
     _record_corrections(config, trial, dataset)
     if config.launcher.simulated:

@@ -55,7 +55,7 @@ def resolve(composed: Composed) -> Config:
     launcher.resolve_settings(config)
     _resolve_outputs(config)
     _check_torch(config)  # this imports torch, so the quick checks come first
-    from distsgd.runner.configuration import rebuilding, rehearsal, repeating, shared_method
+    from distsgd.runner.configuration import rebuilding, rehearsal, repeating, rounds, shared_method
 
     resolve_method(config)
     if config.is_analytic:
@@ -73,7 +73,8 @@ def resolve(composed: Composed) -> Config:
     fine_tuning.choose_rate(config, dataset)
     steps_per_epoch = _resolve_batches(config, dataset)
     run_length.convert_to_epochs(config, steps_per_epoch)
-    resolve_graph(config, make_algorithm(config), steps_per_epoch)
+    rounds.in_whole_rounds(config, algorithm := make_algorithm(config), steps_per_epoch)
+    resolve_graph(config, algorithm, steps_per_epoch)
     if dataset is not None:
         check_optimizer(config, steps_per_epoch)
         _check_stopping(config)
@@ -191,9 +192,12 @@ def _resolve_batches(config: Config, dataset: "Dataset | None") -> int:
         if (bytes_per_token := getattr(dataset, "bytes_per_token", None)) is not None:
             config["bytes_per_token"] = bytes_per_token
     from distsgd.runner.configuration.samplers import remarks
+    from distsgd.runner.data.clients import Clients
 
     natural_clients.count(config, dataset)
     sampler = make_sampler(config, dataset)
+    if isinstance(sampler, Clients):  # with local epochs, the shards decide
+        config["round_steps"] = sampler.period
     notes.update(dict.fromkeys(remarks(config, sampler)))
     return sampler.iterations_per_epoch
 

@@ -2,13 +2,17 @@
 
 import inspect
 from collections.abc import Iterator, Mapping
+from typing import Any
 
 import torch
 from torch import Tensor
 
+from distsgd.algorithms.blocks import Blocks
+from distsgd.algorithms.rounds import Federated
 from distsgd.core.conf import names
 from distsgd.core.conf.build import build, locate, parameters_of
-from distsgd.runner.data.clients import Clients
+from distsgd.runner.configuration.rounds import hosts_clients, own_round_steps
+from distsgd.runner.data.clients import Clients, HostedClients, Visits
 from distsgd.runner.data.fingerprint import of_tensors
 from distsgd.runner.data.sampling import OwnShards, Sampler
 from distsgd.runner.data.scored import Renumbered
@@ -25,21 +29,26 @@ def sampler_of(
     config: Config,
     labels: Tensor,
     kept: Tensor | None = None,
-    round_steps: int = 1,
+    method: Any = None,
     train_clients: Tensor | None = None,
 ) -> Sampler:
     """Return the sampler for a training set with these labels, or for only its samples with the numbers `kept`."""
     if is_built_in := names.short(config.sampling["_target_"]).startswith("runner."):
         labels = as_classes(labels)
     given = {"seed": config.seed, "ranks": config.ranks, "batch_size": config.batch_size}
-    if not _is_split(config) and config.clients is None:
+    has_clients = config.clients or (isinstance(method, Federated) and (method.local_epochs or method.full_batch))
+    if has_clients and config.is_analytic and config.draws_uniformly:  # each has one batch, which is its function
+        return _of_clients(
+            config, labels, [labels[: config.gpus_per_worker]] * (config.clients or config.workers), method
+        )
+    if not _is_split(config) and not has_clients:
         with kept_generators(), refusing("sampling", chosen(config, "sampling"), "fails"):
             seed_generators(config.seed, "split")
             sampler: Sampler = build(config.sampling, "sampling", labels if kept is None else labels[kept], **given)
         return sampler if kept is None else Renumbered(sampler, kept)
     if kept is None:
         shards = _shards(config, labels, train_clients)
-    elif config.clients and is_built_in:  # or the validation would take all samples of a small client
+    elif has_clients and is_built_in:  # or the validation would take all samples of a small client
         labels = labels[kept]
         train_clients = None if train_clients is None else train_clients[kept]
         shards = [kept[each] for each in _shards(config, labels, train_clients)]
@@ -51,15 +60,36 @@ def sampler_of(
         remedy = "give each worker more, or lower tuning.validation"
         require(all(map(len, shards)), "sampling", chosen(config, "sampling"), problem, remedy)
         labels = labels[kept]
-    if config.clients:
-        return Clients(labels, **given, shards=shards, workers=config.workers, period=round_steps)
-    return WorkerShards(labels, **given, shards=shards)
+    return _of_clients(config, labels, shards, method) if has_clients else WorkerShards(labels, **given, shards=shards)
 
 
-def _check_clients(config: Config, clients: int, samples: int) -> None:
-    workers = config.workers
-    problem = f"must be a multiple of the {workers} workers, which take one client each in a round"
-    require(clients > 0 and clients % workers == 0, "clients", clients, problem, "change it, or nodes")
+def _of_clients(config: Config, labels: Tensor, shards: list[Tensor], method: Any) -> Clients:
+    clients, workers = len(shards), config.workers
+    problem = f"must be at least the {workers} workers, which take one client each in a round"
+    require(clients >= workers, "clients", clients, problem, "change it, or nodes")
+    period = 1 if method is None else own_round_steps(config, method) or 1
+    given = labels, config.seed, config.ranks, config.batch_size
+    if isinstance(method, Federated):
+        if epochs := method.local_epochs:  # a round counts as the steps of a client of mean size
+            period = max(1, round(epochs * sum(each.numel() for each in shards) / clients / config.batch_size))
+        batches = {"by_epochs": bool(epochs), "whole": method.full_batch, "least": config.least_batch_size}
+        return Visits(*given, shards, workers, period, **batches)
+    is_hosted = not config.draws_uniformly or hosts_clients(method)
+    if is_hosted:
+        problem = f"must be a multiple of the {workers} workers, because the method reads worker.client"
+        require(clients % workers == 0, "clients", clients, problem, "change it, or subclass distsgd.Federated")
+    if is_hosted and config.draws_uniformly and clients > workers:  # so that their numbering does not matter
+        shards = [shards[each] for each in torch.randperm(clients, generator=generator(config.seed, "hosts")).tolist()]
+    sampler = (HostedClients if is_hosted else Clients)(*given, shards, workers, period)
+    if config.draws_uniformly:  # in a round of one step, other methods have only the server's optimizer
+        sampler.forgets = period > 1 or isinstance(method, Blocks)
+        sampler.passes_feedback = clients > workers and bool(config.compression)
+    else:
+        sampler.forgets = period > 1 and clients > workers
+    return sampler
+
+
+def _check_clients(clients: int, samples: int) -> None:
     require(clients <= samples, "clients", clients, f"must be at most the {samples:,} training samples")
 
 
@@ -90,7 +120,7 @@ def _is_split(config: Config) -> bool:
 def _shards(config: Config, labels: Tensor, train_clients: Tensor | None = None) -> list[Tensor]:
     count = config.clients or config.workers
     if config.clients is not None:
-        _check_clients(config, config.clients, len(labels))
+        _check_clients(config.clients, len(labels))
     if not _is_split(config):
         return _shards_of_sampler(config, labels, count)
     name = chosen(config, "sampling")
@@ -108,7 +138,7 @@ def _shards(config: Config, labels: Tensor, train_clients: Tensor | None = None)
     with kept_generators(), refusing("sampling", name, "fails"):
         seed_generators(seed, "split")  # every process must get the same split, whatever it draws from
         returned = build(node, "sampling", labels.cpu().numpy().copy(), **arguments)
-    return checked_shards(returned, count, len(labels), name)
+    return checked_shards(returned, count, len(labels), name, "client" if config.clients else "worker")
 
 
 def remarks(config: Config, sampler: Sampler) -> Iterator[str]:
@@ -116,6 +146,11 @@ def remarks(config: Config, sampler: Sampler) -> Iterator[str]:
     name = f"sampling={chosen(config, 'sampling')}"
     if isinstance(sampler, Clients):
         yield f"{name}: {len(sampler.shards):,} clients, of which {config.workers} train in each round"
+        if isinstance(sampler, HostedClients) and len(sampler.shards) > config.workers:
+            yield (
+                "warning: the method reads worker.client, so each worker draws among clients of its own. "
+                "A subclass of distsgd.Federated gets a uniform draw from all"
+            )
     elif isinstance(sampler, WorkerShards):
         used, drawn = len(torch.cat(sampler.shards).unique()), sampler.iterations_per_epoch * config.global_batch_size
         part = f", with only {used:,} samples in all, although an epoch draws {drawn:,}" * (used < 0.9 * drawn)

@@ -48,7 +48,7 @@ def dirichlet(
     """
     require(0 < alpha < math.inf, "sampling.alpha", alpha, "must be a positive number; 0.1 skews strongly, 100 barely")
     most = len(labels) // workers
-    problem = f"must be from 1 to {most}, since {workers} workers share {len(labels)} samples"
+    problem = f"must be from 1 to {most}, since {workers} workers or clients share {len(labels)} samples"
     require(1 <= least <= most, "sampling.least", least, problem)
     classes = len(np.unique(labels))
     problem = f"cannot draw shares of {classes:,} classes or documents for {workers} workers"
@@ -120,7 +120,7 @@ def _drawn(
             break
     else:
         _fill_up(counts, least)
-        problem = f"no draw of {draws} gave each worker {wanted}"
+        problem = f"no draw of {draws} gave each shard {wanted}"
         note(f"sampling.alpha={alpha:g}: {problem}, so the largest shards hand them over")
     mixed = random.permutation(len(labels))
     by_class = mixed[np.argsort(labels[mixed], kind="stable")]
@@ -181,7 +181,7 @@ class WorkerShards(Sampler):
         return torch.cat(passes)[start:stop]
 
 
-def checked_shards(returned: Any, workers: int, size: int, name: str) -> list[Tensor]:
+def checked_shards(returned: Any, workers: int, size: int, name: str, owner: str = "worker") -> list[Tensor]:
     """Return the shards of a split as tensors. It may return a list of them, or a dict by worker."""
 
     def refuse(problem: str, otherwise: str = "") -> ConfigError:
@@ -197,17 +197,16 @@ def checked_shards(returned: Any, workers: int, size: int, name: str) -> list[Te
     except TypeError, ValueError:
         raise refuse(f"returns a {type(returned).__name__}, which holds no lists of samples") from None
     if len(shards) != workers:
-        raise refuse(
-            f"returns {len(shards)} shards for {workers} workers", f", or set nodes to get {len(shards)} workers"
-        )
+        otherwise = f"nodes to get {len(shards)} workers" if owner == "worker" else f"clients={len(shards)}"
+        raise refuse(f"returns {len(shards)} shards for {workers} {owner}s", f", or set {otherwise}")
     for worker, shard in enumerate(shards):
         if not shard.size:
-            raise refuse(f"gives worker {worker} no samples")
+            raise refuse(f"gives {owner} {worker} no samples")
         is_whole = shard.dtype.kind in "iu" or (shard.dtype.kind == "f" and (shard == shard.round()).all())
         if shard.ndim != 1 or not is_whole:
-            raise refuse(f"gives worker {worker} an array of {shard.dtype} with the shape {shard.shape}")
+            raise refuse(f"gives {owner} {worker} an array of {shard.dtype} with the shape {shard.shape}")
         if not 0 <= shard.min() <= shard.max() < size:
-            raise refuse(f"gives worker {worker} samples from {shard.min()} to {shard.max()}")
+            raise refuse(f"gives {owner} {worker} samples from {shard.min()} to {shard.max()}")
     return [torch.from_numpy(shard.astype(np.int64)) for shard in shards]
 
 

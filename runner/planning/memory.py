@@ -169,6 +169,8 @@ def variable_sizes(config: Config, interval: int | None, message: float) -> tupl
     own = state_vectors(asked, meetings=2) - 1 + _feedback(asked, compression)
     if not (compression or getattr(asked.algorithm, "reads_start", True)) and reuses_memory(asked.algorithm):
         own -= 1  # only the simulator keeps the start of such a block
+    if config.is_federated:  # the server's worker has each client's message, and the matrix of all
+        return own, 2.0 * config.workers
     return own, _in_flight(asked, compression, message)
 
 

@@ -217,6 +217,11 @@ class LocalOptimizer:
         for optimizer in self._stateful:
             optimizer.state.clear()
 
+    def keep_first(self, length: int) -> None:
+        """Drop the state of all later entries, to go on with a shorter x. The optimizer must work entry by entry."""
+        state = self.optimizer.state.get(self.parameter, {})
+        state |= {name: each[:length] for name, each in state.items() if isinstance(each, Tensor) and each.dim()}
+
     def memory(self) -> list[Tensor]:
         """Return the vectors of the optimizer's state, in the same order on all workers."""
         values = (value for each in self._stateful for state in each.state.values() for value in state.values())

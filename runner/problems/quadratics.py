@@ -23,7 +23,7 @@ Batch = tuple[Tensor, Tensor]
 
 
 class Quadratics:
-    """The objectives of all workers, as a `Dataset`. A worker's batch is its (A_i, b_i).
+    """The objectives of all workers or clients, as a `Dataset`. A worker's batch is its (A_i, b_i).
 
     A is (n, d, d), b and `starts` are (n, d), and `optimum` is (d,). The only test batch is f's Hessian with x*.
     """
@@ -34,7 +34,8 @@ class Quadratics:
 
     def __init__(self, config: Config) -> None:
         settings = config.problem
-        n = config.workers
+        self.follows_clients = bool(config.clients) and config.draws_uniformly and settings.kind == "quadratic"
+        n = config.clients or 0 if self.follows_clients else config.workers
         d = settings["dimension"]
         stream = generator(config.seed, settings.kind)
         self.shape = (d, d)
@@ -70,11 +71,16 @@ class Quadratics:
         other.optimum = self.optimum.to(device)
         return other
 
-    def batches(self, sampler: object, rank: int, seed: int) -> "Objective":
+    def batches(self, sampler: Any, rank: int, seed: int) -> Objective | ObjectiveOfClients:
+        if self.follows_clients:
+            return ObjectiveOfClients(self, sampler, seed, rank)
         worker = rank // self.gpus_per_worker % len(self.A)  # the ranks of servers come after the workers'
-        A = self.A[worker]
+        return self.objective(worker, seed, rank)
+
+    def objective(self, owner: int, seed: int, rank: int) -> Objective:
+        A = self.A[owner]
         shift = self.noise / math.sqrt(self.shape[0]) * torch.linalg.inv(A.T) if self.noise else None
-        return Objective(A, self.b[worker], shift, seed, rank)
+        return Objective(A, self.b[owner], shift, seed, rank)
 
     def test_batches(self, batch_size: int, part: int = 0, parts: int = 1) -> Iterator[Batch]:
         if part == 0:
@@ -121,6 +127,22 @@ class Objective:
             return self.A, self.b
         noise = _normal(generator(self.seed, "gradient noise", self.rank, draw), len(self.b))
         return self.A, self.b + self.shift @ noise.to(self.b)
+
+    def close(self) -> None:
+        pass
+
+
+@dataclass(eq=False)
+class ObjectiveOfClients:
+    """The `Batches` of a process on which clients take turns."""
+
+    quadratics: Quadratics
+    sampler: Any
+    seed: int
+    rank: int
+
+    def __call__(self, draw: int) -> Batch:
+        return self.quadratics.objective(self.sampler.client_at(self.rank, draw), self.seed, self.rank)(draw)
 
     def close(self) -> None:
         pass

@@ -1,4 +1,4 @@
-"""The figure of a split: how many samples of each class each worker has."""
+"""The figure of a split: how many samples of each class each worker or client has."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -14,7 +14,7 @@ from distsgd.runner.report.naming import word_by_word
 PER_ROW = 3
 
 
-def draw_splits(counts: Mapping[str, NDArray[Any]]) -> Figure:
+def draw_splits(counts: Mapping[str, NDArray[Any]], owner: str = "worker") -> Figure:
     """Draw a panel for each title, from its counts (workers, classes). All panels share one scale of colours."""
     columns = min(len(counts), PER_ROW)
     rows = -(-len(counts) // columns)
@@ -25,7 +25,7 @@ def draw_splits(counts: Mapping[str, NDArray[Any]]) -> Figure:
         for axis, (title, table) in zip(axes, counts.items(), strict=False):
             image = axis.imshow(table.T, cmap="Blues", vmin=0, vmax=most, origin="lower", aspect="auto")
             axis.set_title(word_by_word(title), fontsize=9)
-            axis.set(xlabel="worker", ylabel="class")
+            axis.set(xlabel=owner, ylabel="class")
             axis.xaxis.set_major_locator(MaxNLocator(8, integer=True))
             axis.yaxis.set_major_locator(MaxNLocator(10, integer=True))
         for axis in axes[len(counts) :]:

@@ -19,7 +19,7 @@ from distsgd.runner.errors import ConfigError
 from distsgd.runner.request.own_code import with_targets
 from distsgd.runner.request.request import Setting, ShortNames
 from distsgd.runner.settings.config import has, select
-from distsgd.runner.settings.identity import chosen, ledger_entry
+from distsgd.runner.settings.identity import SUCCEEDS, chosen, ledger_entry
 from distsgd.runner.settings.schema import Composed, Config, Node
 
 Words = tuple[str, ...]
@@ -135,7 +135,8 @@ def uses_graph(config: Composed) -> bool:
     """A user's class or an inner method may need a topology although its option brings none, so these are built."""
     if config.choices["topology"] != "none":
         return True
-    if [*map(names.short, targets(config.algorithm))] == [ledger_entry(config, "algorithm").get("_target_")]:
+    classes = [SUCCEEDS.get(each, each) for each in map(names.short, targets(config.algorithm))]
+    if classes == [ledger_entry(config, "algorithm").get("_target_")]:
         return False  # after an import of torch here, the fork server would have to import it again
     from distsgd.runner.configuration.factories import make_algorithm
     from distsgd.runner.configuration.inherited import drop_unused_method_settings

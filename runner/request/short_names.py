@@ -18,6 +18,7 @@ from distsgd.runner.settings.config import conf_dir, has, select
 from distsgd.runner.settings.identity import VIRTUAL_GROUPS
 from distsgd.runner.settings.schema import Composed, Settings
 
+ROUNDS = "rounds"  # the length of a run, unless its method has a setting of that name, as SGP does
 FOREIGN_NAMES = {  # our key -> what other programs call it
     "optimizer.lr": ["learning_rate", "eta"],
     "nodes": ["workers", "num_workers", "n_workers", "world_size", "n"],
@@ -58,7 +59,11 @@ def in_full(request: Request, lines_of: Callable[[Request], list[Request]] = lam
 
     _refuse_two_letters(short, configs)
     settings = tuple(map(expand, request))
-    names = tuple((typed.key, full.key) for typed, full in zip(request, settings, strict=True) if typed in short)
+    names = tuple(
+        (typed.key, full.key)
+        for typed, full in zip(request, settings, strict=True)
+        if typed in short and full.key != ROUNDS
+    )
     _refuse_shared_key(request, settings, names if len(configs) > 1 else ())
     return replace(request, settings=settings, short_names=names)
 
@@ -98,6 +103,8 @@ def _refuse_two_letters(short: Sequence[Setting], configs: Sequence[Composed]) -
 
 
 def _is_short(setting: Setting) -> bool:
+    if setting.key == ROUNDS and not setting.prefix:
+        return True
     return setting.key[:1] not in "-~" and setting.group not in (*TOP, "hydra") and not {"/", "@"} & {*setting.key}
 
 
@@ -152,7 +159,7 @@ def _meant(name: str, config: Composed) -> list[str]:
 def _full_key(setting: Setting, configs: Sequence[Composed]) -> str | None:
     """Return the key that a short name means, or refuse it with a hint. Return None to let Hydra refuse it."""
     name, keys = setting.key, sorted({key for config in configs for key in _keys(config)})
-    of_each = [_meant(name, config) for config in configs]
+    of_each = [[key for key in _meant(name, config) if key != ROUNDS] for config in configs]
     meant = sorted({key for own in of_each for key in own})
     if len(meant) > 1 and max(map(len, of_each)) == 1 and all(key.startswith("algorithm.") for key in meant):
         meant = [f"algorithm.{name}"]
@@ -162,8 +169,8 @@ def _full_key(setting: Setting, configs: Sequence[Composed]) -> str | None:
         meant.insert(0, f"{name}s")
     if len(meant) > 1:
         raise setting.refusal(f"could be {' or '.join(meant)}", "write one of them")
-    if meant:
-        return meant[0]
+    if meant or name == ROUNDS:
+        return meant[0] if meant else ROUNDS
     for config in configs:
         if advice := letters.advice(name, config.algorithm, "algorithm"):
             raise setting.refusal(f"there is no such key of algorithm={config.choices['algorithm']}", advice)

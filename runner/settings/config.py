@@ -41,7 +41,10 @@ AT_LEAST = {
     "gpus_per_node": 1,
     "epochs": 1,
     "steps": 1,
+    "rounds": 1,
+    "clients": 1,
     "tokens": 1,
+    "evaluation.every_rounds": 1,
     "evaluation.every_steps": 1,
     "batch_size": 1,
     "seed": 0,
@@ -123,7 +126,7 @@ def checked(config: Composed, typed: Sequence[str] = ()) -> Composed:
     require("'_target_'" not in config.results_dir, "results_dir", config.results_dir, problem, remedy)
     remedy = "begin your own file with `defaults: [slurm]` or `defaults: [local]`"
     require(has(config, "launcher.kind"), "launcher", config.choices.get("launcher"), "has no kind", remedy)
-    for node, key in ((config, "steps"), (config, "tokens"), (config["evaluation"], "every")):
+    for node, key in ((config, "steps"), (config, "rounds"), (config, "tokens"), (config["evaluation"], "every")):
         if isinstance(node[key], float) and node[key].is_integer():
             node[key] = int(node[key])
     for key, least in AT_LEAST.items():

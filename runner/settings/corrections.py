@@ -95,6 +95,14 @@ def sampling_as_begun(config: Settings) -> dict[str, Any]:
     return {**config["sampling"], **({"capped": "unequal"} if is_older else {})}
 
 
+def _has_clients(config: Settings) -> bool:
+    return bool(config.clients) and not config.timing_only
+
+
+def _has_server(config: Settings) -> bool:
+    return uses(config, *(f"distsgd.algorithms.fedavg.{name}" for name in ("FedAvg", "FedProx", "Scaffold")))
+
+
 def evaluates_meanwhile(config: Settings) -> bool:
     """Return whether the run is evaluated before its end."""
     if config.evaluation.every_steps is None:
@@ -109,6 +117,8 @@ CORRECTIONS: tuple[Correction, ...] = (
     Correction("sparseloco_rule", "SparseLoCo overshot where its workers agreed", _has_no_rule),
     Correction("equal_shards", "sampling.capped=true gave unequal shards, unlike the split of Lin et al.", _is_capped),
     Correction("downpour_schedule", "the schedule of Downpour's workers stood still at each fetch", _downpour_lags),
+    Correction("uniform_clients", "each worker drew among clients of its own, and kept their state", _has_clients),
+    Correction("server", "the scored model, its weights and the bytes were not a federated server's", _has_server),
 )
 OF_READING = {
     "text_markup": "JSON or a table was misread, for example as plain text with its markup",

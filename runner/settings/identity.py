@@ -33,6 +33,7 @@ WITHOUT_TRAINING = {"dataset": "digits", "model": "mlp"}
 OUTSIDE = {
     "choices", "typed", "colon_targets", "to_try", "servers", "asynchronous", "evaluated_model",
     "judged_by", "tokens_per_sample", "bytes_per_token", "speedups", "flops_per_sample", "gossips", "inputs",
+    "is_federated", "round_steps", "planned_rounds", "least_batch_size",
     "launcher", "results_dir", "rerun", "dry_run", "checkpoint_every", "data", "offload", "save_model",
     "record_every", "warmup_iterations", "tensorboard", "recording", "checkpoint_every_s",
     "cluster.compute.trace",  # its content is hashed as trace_sha256
@@ -70,10 +71,13 @@ NEW_NAMES = {
 """Options that came after users could have their own of these names. Those keep their identities."""
 LEDGER = Path(__file__).with_name("ledger.yaml")
 DEFAULTS_SINCE: dict[str, dict[str, Any]] = {
+    **{name: {"momentum": "reset"} for name in ("fedavg", "fedprox", "scaffold")},
     "diloco": {"outer_momentum": 0.9},
     "sparseloco": {"period": 4, "lookahead": 0.6, "rule": "clear", "flush": True},
 }
 """Today's defaults, where they differ from the ledger's."""
+SUCCEEDS = {f"algorithms.fedavg.{name}": f"algorithms.federated.{name}" for name in ("FedAvg", "FedProx", "Scaffold")}
+"""Today's classes of some options, each with the one in the ledger."""
 
 
 @cache
@@ -119,7 +123,7 @@ def chosen(config: Settings, group: str) -> Any:
     target, entry = names.short(node["_target_"]), _entry(config, group)
     if entry is None:
         return target if group == "algorithm" and "algorithm._target_" in (config.get("typed") or ()) else option
-    return option if entry and entry.get("_target_", target) == target else target
+    return option if entry and entry.get("_target_", target) in (target, SUCCEEDS.get(target)) else target
 
 
 def has_own_dataset(config: Settings) -> bool:
@@ -315,6 +319,8 @@ def following_from_steps(config: Settings) -> set[str]:
     keys = {"epochs", "schedule.warmup_epochs"} if config.steps or config.tokens else set()
     if config.evaluation.every_steps:
         keys.add("evaluation.every")
+    keys |= {"steps"} if config.rounds else set()
+    keys |= {"evaluation.every_steps"} if config.evaluation.every_rounds else set()
     return keys - {*config.typed}
 
 

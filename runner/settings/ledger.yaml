@@ -36,6 +36,8 @@
   tuning.key: null
   tuning.trial: false
   clients: null
+  rounds: null
+  evaluation.every_rounds: null
 algorithm/allreduce:
   _target_: algorithms.allreduce.AllReduce
   worker: node
@@ -239,12 +241,14 @@ schedule/constant:
   warmup_epochs: 0
   start_factor: null
   warmup_steps: null
+  warmup_rounds: null
 schedule/cosine:
   _target_: runner.schedules.Cosine
   warmup_epochs: 1
   start_factor: 0.1
   final_factor: 0.0
   warmup_steps: null
+  warmup_rounds: null
 schedule/steps:
   _target_: runner.schedules.Steps
   warmup_epochs: 5
@@ -255,6 +259,8 @@ schedule/steps:
   - 80
   gamma: 0.1
   warmup_steps: null
+  warmup_rounds: null
+  milestone_rounds: null
 problem/none:
   kind: none
   train_samples: 1281167
@@ -722,6 +728,9 @@ algorithm/*:
   random_neighbour: false
   send_every: 1
   gossip_first: false
+  local_epochs: null
+  full_batch: false
+  private: []
 topology/*:
   both_ways: false
 optimizer/*:
@@ -798,6 +807,8 @@ optimizer/muon:
   clip_norm: 1.0
 schedule/*:
   warmup_steps: null
+  warmup_rounds: null
+  milestone_rounds: null
 dataset/shakespeare:
   _target_: runner.data.text.shakespeare
   length: 128
@@ -1956,6 +1967,9 @@ algorithm/fedavg:
   momentum: keep
   weighted: true
   global_rate: 1.0
+  local_epochs: null
+  full_batch: false
+  private: []
 algorithm/fedprox:
   _target_: algorithms.federated.FedProx
   worker: gpu
@@ -1964,6 +1978,9 @@ algorithm/fedprox:
   weighted: true
   global_rate: 1.0
   mu: 0.01
+  local_epochs: null
+  full_batch: false
+  private: []
 algorithm/scaffold:
   _target_: algorithms.federated.Scaffold
   worker: gpu
@@ -1971,6 +1988,9 @@ algorithm/scaffold:
   momentum: keep
   weighted: false
   global_rate: 1.0
+  local_epochs: null
+  full_batch: false
+  private: []
 dataset/mnist:
   _target_: runner.data.mnist.mnist
   augment: false
@@ -2066,3 +2086,66 @@ dataset/huggingface:
   most_clients: null
   train_samples: null
   test_samples: null
+algorithm/fedadam:
+  _target_: algorithms.fedavg.FedAdam
+  worker: gpu
+  period: 8
+  local_epochs: null
+  full_batch: false
+  momentum: reset
+  weighted: true
+  global_rate: 0.01
+  private: []
+  beta1: 0.9
+  beta2: 0.99
+  eps: 0.001
+algorithm/fedavgm:
+  _target_: algorithms.fedavg.FedAvgM
+  worker: gpu
+  period: 8
+  local_epochs: null
+  full_batch: false
+  momentum: reset
+  weighted: true
+  global_rate: 1.0
+  private: []
+  beta: 0.9
+algorithm/fednova:
+  _target_: algorithms.fedavg.FedNova
+  worker: gpu
+  period: 8
+  local_epochs: null
+  full_batch: false
+  momentum: reset
+  weighted: true
+  global_rate: 1.0
+  private: []
+algorithm/median:
+  _target_: algorithms.fedavg.TrimmedMean
+  worker: gpu
+  period: 8
+  local_epochs: null
+  full_batch: false
+  momentum: reset
+  weighted: false
+  global_rate: 1.0
+  private: []
+  trimmed: 0.5
+algorithm/trimmed_mean:
+  _target_: algorithms.fedavg.TrimmedMean
+  worker: gpu
+  period: 8
+  local_epochs: null
+  full_batch: false
+  momentum: reset
+  weighted: false
+  global_rate: 1.0
+  private: []
+  trimmed: 0.25
+schedule/exponential:
+  _target_: runner.schedules.Exponential
+  warmup_epochs: 0
+  warmup_steps: null
+  warmup_rounds: null
+  start_factor: null
+  gamma: 0.998

@@ -24,6 +24,7 @@ CHECKPOINT_EVERY_S = 600.0
 class EvaluationSchema:
     every: Any = 1  # a number; see runner/settings/config.py
     every_steps: Count = None
+    every_rounds: Count = None
     batch_size: int = 500
     batch_norm: str = "auto"
     model: str = "auto"
@@ -87,6 +88,7 @@ class Schema:
     gpus_per_node: int | None = None
     epochs: int = 10
     steps: Count = None
+    rounds: Count = None
     clients: int | None = None
     tokens: Count = None
     batch_size: int | None = None
@@ -177,6 +179,7 @@ class Launcher(Section):
 class EvaluationSettings(Section):
     every: float
     every_steps: int | None = None
+    every_rounds: int | None = None
     batch_size: int
     batch_norm: str
     model: str
@@ -226,6 +229,7 @@ class Settings(_Attributes, dict[str, Any]):
     nodes: int
     epochs: float  # may be a fraction if `steps` or `tokens` gives the length
     steps: int | None = None
+    rounds: int | None = None
     clients: int | None = None
     tokens: int | None = None
     seed: int
@@ -269,6 +273,11 @@ class Settings(_Attributes, dict[str, Any]):
     def is_analytic(self) -> bool:
         """Whether the problem has a known optimum, and needs neither a dataset nor a model."""
         return self.get("problem", {}).get("kind") in ("quadratic", "consensus")
+
+    @property
+    def draws_uniformly(self) -> bool:
+        """Whether a round draws from all clients. In a run from before the key `rounds`, each worker has its own."""
+        return "rounds" in self
 
     @property
     def fine_tunes(self) -> bool:
@@ -315,6 +324,10 @@ class Config(Settings):
     asynchronous: bool
     servers: int
     evaluated_model: str
+    is_federated: bool = False  # the method is a `Federated`
+    round_steps: int | None = None  # the steps that a round counts as, if the method has rounds
+    planned_rounds: int  # only for a `Federated`
+    least_batch_size: int = 1  # of a client's last batch
     judged_by: str | None = None  # "loss" for text and for real targets
     tokens_per_sample: int  # only for text
     bytes_per_token: float | None = None

@@ -52,7 +52,7 @@ class CachedResult(NoGradients):
 
 def _index_file(config: Config, folder: Path, engine: str) -> Path | None:
     """Return the file that points to a run with the same numbers, or None if they cannot be shared."""
-    if not is_predictable(config):
+    if not is_predictable(config) or config.is_federated:
         return None
     environment = read_json(RunFolder(folder).environment_file)
     if not environment or environment["dirty"]:  # uncommitted code has no version to compare

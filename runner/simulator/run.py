@@ -174,7 +174,7 @@ class Simulator:
         """Return other attempts, if the runs are too large or too many to be stacked on the device."""
         config, stack, nbytes = task.config, attempt.trajectories, task.replicas.problem.nbytes
         is_large, most = config.workers * nbytes > memory.SMALL_BYTES, 1
-        if is_large or (stack[1:] and task.backend.name != "loop"):
+        if is_large or (stack[1:] and task.backend.name != "loop" and not config.is_federated):
             choice = select.choose(config, nbytes, memory.total_on(self.device) - task.gradient_bytes)
             if choice.is_for_memory:
                 return _with_events(attempt.runs, choice.reason)
@@ -224,7 +224,7 @@ def _train_tasks(stack: list[list[Run]], tasks: list[Task], known: Mapping[Path,
     backend, config = tasks[0].backend, tasks[0].config
     if any(task.backend is not backend for task in tasks):
         raise DifferentRunsError(seed_of)
-    rows = max(1, backend.rows // config.gpus_per_worker)
+    rows = 1 if config.is_federated else max(1, backend.rows // config.gpus_per_worker)
     if stack[0][0][1] in known:
         backend, rows = None, config.workers
     trajectories = [

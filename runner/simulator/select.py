@@ -18,6 +18,7 @@ import torch
 from distsgd.core.conf import names
 from distsgd.core.conf.build import targets
 from distsgd.core.member import Client
+from distsgd.core.serialization import instances_in
 from distsgd.core.vectors import refuse_changed
 from distsgd.runner.cluster import make
 from distsgd.runner.configuration import code_fingerprint
@@ -64,6 +65,8 @@ class Choice(NamedTuple):
 
 def choose(config: Config, model_bytes: int, device_bytes: float) -> Choice:
     """Rehearse a run whose model and device have these sizes."""
+    if config.is_federated:  # any such method can be stacked, and it shares its stack with no other run
+        return Choice(why_events(config), _of_clients(config), grows=True)
     choice = _rehearsed(config, why_events(config))
     needed = choice.copies.peak * model_bytes
     if choice.reason or needed <= device_bytes:
@@ -163,7 +166,9 @@ def _stacked(config: Config) -> Choice:
             if reason := why_not_stacked(error, config):
                 return Choice(reason, live.copies())
             raise
-    return Choice("", live.copies(), grows=steps == USERS_STEPS and peaks[steps // 2] < peaks[steps - 2])
+    grows = steps == USERS_STEPS and peaks[steps // 2] < peaks[steps - 2]
+    grows |= bool(config.clients and config.compression)  # each client that has taken part has its error feedback
+    return Choice("", live.copies(), grows=grows)
 
 
 def _among_events(config: Config) -> Copies:
@@ -178,6 +183,27 @@ def _among_events(config: Config) -> Copies:
     return Copies(kept if share == 1 else kept / share / 2, peak / share)  # workers share some, so `kept` is halved
 
 
+def _of_clients(config: Config) -> Copies:
+    """Count what a client keeps of its first round, for as many clients as the run is expected to draw."""
+    task, workers, own = _TinyTask(config | {"clients": None, "nodes": 1, "gpus_per_node": 1}, 1), config.workers, 0.0
+    task.config["algorithm"] = config.algorithm | {key: [] for key in ("private",) if key in config.algorithm}
+
+    def rehearse() -> float:
+        with _without_effects(), kept_generators(), suppress(Exception):
+            with closing(Simulation(task.config, torch.device("cpu"), task=task)) as simulation:
+                simulation.learn_from(CachedResult([], [], 1))
+                simulation.run(lambda *_: None)
+            tensors = instances_in([*simulation.cluster.workers[0].state.owned.values()], torch.Tensor)
+            return sum(each.numel() for each in tensors) / task.replicas.problem.dimension
+        return 0.0
+
+    with suppress(NoResultError):
+        own = in_fork(rehearse, TIMEOUT_S) if code_fingerprint.runs_other_code(config) else rehearse()
+    clients = config.clients or workers
+    kept = own * clients * (1 - (1 - workers / clients) ** config.planned_rounds)
+    return Copies(workers + kept, Copies.guessed(workers).peak + kept)
+
+
 class _TinyTask(Task):
     """The task of a rehearsal. It has no data, so its gradients must come from elsewhere."""
 
@@ -189,7 +215,7 @@ class _TinyTask(Task):
             torch.nn.init.ones_(parameter)
         problem = Problem(model, dtype=getattr(torch, config.problem.dtype))
         self.replicas = Replicas(problem, lambda: problem, config.ranks, 1, 1)
-        clients = [Client(0, (config.clients or config.workers) // config.workers, 1, 1.0)] * config.workers
+        clients = [Client(0, max(1, (config.clients or 0) // config.workers), 1, 1.0)] * config.workers
         self.clients_at = cast("Any", lambda _: clients)
 
     @property

@@ -13,7 +13,7 @@ from distsgd.core.resources import cores
 from distsgd.runner.configuration import inputs
 from distsgd.runner.configuration.factories import make_sampler, make_task, problem_on
 from distsgd.runner.configuration.shared_data import batches_draw
-from distsgd.runner.data.clients import Shards
+from distsgd.runner.data.clients import Shards, Visits
 from distsgd.runner.data.dataset import Batch, Batches, Dataset
 from distsgd.runner.data.sampling import Sampler
 from distsgd.runner.problems.precision import dataset_on
@@ -51,11 +51,12 @@ class Task:
         if config.seed not in self._samplers:
             self._samplers[config.seed] = make_sampler(config, self._on_host)
         self.sampler = self._samplers[config.seed]
-        self.clients_at = Shards(self.sampler, config.workers, len(self._on_host.train_labels))
+        self.clients_at = Shards(self.sampler, config.workers, len(self._on_host.train_labels), bool(config.clients))
         self.per_epoch = self.sampler.iterations_per_epoch
         threads = 1 if device.type == "cuda" else config.launcher.threads or cores()
         build = partial(problem_on, self._on_host, config, device)
         self.replicas = Replicas(problem, build, config.ranks, threads, config.threads_per_worker)
+        self.replicas.size_at = self.sampler.size_at if isinstance(self.sampler, Visits) else None
 
     def make_batches(self) -> list[Batches]:
         """Return the training mini-batches of each rank."""

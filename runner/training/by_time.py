@@ -64,8 +64,7 @@ class Appointments:
         self._halt = LastStep(store, dist.get_rank(), dist.get_world_size(), self.step, self._alarm)
 
     def is_due(self) -> bool:
-        step = self.step()  # a user's method may take several steps at once
-        return self._halt.is_at(step) or step > (self._halt.agreed or step)
+        return self._halt.is_at(self.step())
 
     def close(self) -> None:
         self._alarm.cancelled.set()

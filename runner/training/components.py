@@ -25,7 +25,7 @@ from distsgd.runner.configuration.factories import (
     make_task,
 )
 from distsgd.runner.configuration.graphs import make_graph
-from distsgd.runner.data.clients import Shards
+from distsgd.runner.data.clients import Shards, Visits
 from distsgd.runner.data.dataset import Batches, Dataset
 from distsgd.runner.data.loading import Stream
 from distsgd.runner.data.sampling import Limited, QueuedBatches, Sampler
@@ -134,7 +134,7 @@ def assemble(config: Config, device: torch.device, mesh: Mesh | None = None) -> 
     sampler = make_sampler(config, dataset)
     shared, per_epoch = config.shares_work, sampler.iterations_per_epoch
     own = QueuedBatches(sampler, mesh.per_worker) if shared else Limited(sampler, iterations(config, per_epoch))
-    batches = dataset.batches(own, mesh.rank, config.seed)
+    batches = dataset.batches(sampler if isinstance(sampler, Visits) else own, mesh.rank, config.seed)
     if isinstance(batches, Stream) and not mesh.is_server:
         batches.start()  # start loading before the clock runs
     algorithm = make_algorithm(config)
@@ -162,7 +162,7 @@ def assemble(config: Config, device: torch.device, mesh: Mesh | None = None) -> 
     )
     worker.batches = batches
     worker.modelled = worker.wire.modelled = modelled
-    worker.clients_at = Shards(sampler, mesh.workers, len(dataset.train_labels))
+    worker.clients_at = Shards(sampler, mesh.workers, len(dataset.train_labels), bool(config.clients))
     worker.is_measured = measured_steps(config, per_epoch)
     worker.compress(compression, algorithm)
     worker.use_memory(algorithm, config.offload)

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 import torch
-from harness import configure
+from harness import FEDERATED, configure
 from omegaconf import OmegaConf
 from torch import Tensor
 
@@ -73,7 +73,8 @@ def optimizers(option: str) -> dict[str, tuple[str, ...]]:
     # Sums of raw gradients ignore momentum, so SASGD needs `sums=steps` here.
     steps = ("algorithm.sums=steps",) if option in ("sasgd", "hier_sasgd") else ()
     heavy_ball = ("optimizer=sgd", "optimizer.nesterov=false")
-    return {"plain": (*plain, "optimizer.lr=0.2"), "momentum": (*heavy_ball, decay, RATE, *steps)}
+    rate = "optimizer.lr=0.05" if option in FEDERATED else RATE  # their momentum begins anew in each round
+    return {"plain": (*plain, "optimizer.lr=0.2"), "momentum": (*heavy_ball, decay, rate, *steps)}
 
 
 # These settings make switches and the ends of long blocks happen within a short run.
@@ -88,6 +89,8 @@ SHORT = {
     "muloco": ("algorithm.period=2",),
     "async_local_sgd": ("algorithm.period=4", "optimizer.lr=0.05"),
     "qg_dsgdm": ("optimizer.lr=0.16",),
+    "fedavgm": ("algorithm.period=2", "algorithm.global_rate=0.1"),
+    "fedadam": ("algorithm.period=2", "algorithm.global_rate=0.03"),
     "allreduce_then_diloco": ("algorithm.epoch=5", "algorithm.then.period=2", "optimizer.lr=0.005"),
 }
 

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 import torch
-from harness import SMALL, configure, run_processes
+from harness import SMALL, configure, run_processes, update_steps
 from methods import CPU, OPTIONS, exact
 from torch import Tensor
 
@@ -69,7 +69,7 @@ def test_resuming_from_a_checkpoint_changes_nothing(option: str, one_thread: Non
     again.start()
     again.simulation.go_on()
     rest = through.seen[so_far:]
-    assert len(rest) == len(again.seen) >= 4 * (20 - HELD_AT) - 4
+    assert len(rest) == len(again.seen) >= 4 * (20 - HELD_AT) // update_steps(config) - 4
     for (time_s, rank, x), (time_again_s, rank_again, x_again) in zip(rest, again.seen, strict=True):
         assert (time_s, rank) == (time_again_s, rank_again)
         assert torch.equal(x, x_again)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 import torch
-from harness import configure
+from harness import FEDERATED, configure
 from methods import (
     CPU,
     GO_ON,
@@ -42,6 +42,7 @@ SLOW_LEARNERS = {
     *("allreduce_then_diloco", "async_local_sgd", "bmuf", "decoupled_momentum", "diloco", "downpour", "eager_diloco"),
     *("easgd", "easgd_sync", "error_reset", "gossip_pull", "gossip_push", "muloco", "noloco", "qg_dsgdm"),
     *("relaysgd", "slowmo", "slowmo_osgp", "slowmo_sgp", "sparseloco", "streaming_diloco"),
+    *FEDERATED,
 }
 COMBINED = [
     pytest.param(*option.values, name, marks=option.marks)

@@ -7,7 +7,7 @@ import warnings
 import pytest
 import torch
 import torch.distributed as dist
-from harness import SMALL, configure, run_processes
+from harness import FEDERATED, SMALL, configure, run_processes
 from methods import CPU, OPTIONS, exact, mostly_slow
 from torch.nn.functional import cross_entropy
 from torch.nn.utils import parameters_to_vector
@@ -16,6 +16,7 @@ from distsgd import DistributedOptimizer
 from distsgd.core.conf.build import build, locate
 from distsgd.core.conf.yaml_files import read_yaml
 from distsgd.core.survival import steps_ahead
+from distsgd.own_loop.method import BY_STEPS
 from distsgd.runner.configuration.factories import make_model
 from distsgd.runner.settings.config import conf_dir
 from distsgd.runner.training.components import assemble
@@ -23,6 +24,7 @@ from distsgd.runner.training.components import assemble
 pytestmark = pytest.mark.multiproc
 FILES = {option: read_yaml(conf_dir() / f"algorithm/{option}.yaml")[0] for option in OPTIONS}
 SYNCHRONOUS = [name for name in OPTIONS if getattr(locate(FILES[name]["_target_"], "algorithm"), "synchronous", True)]
+SYNCHRONOUS = [name for name in SYNCHRONOUS if name in BY_STEPS or name not in FEDERATED]  # a loop has no server
 HEADER_BYTES = 6 * 8  # that a loop sends with each gradient of step_ahead
 STEPS, RESUMED_AFTER = 27, (5, 8, 13)  # at a switch, at the end of a block, and inside one
 
@@ -110,6 +112,8 @@ def check(option, nodes, *overrides, **options):
     words = [f"{key}={value}" for key, value in options.items() if key != "worker"]
     words += ["algorithm.after_steps=5"] * ("after_steps" in FILES[option])
     words += ["algorithm.period=8"] * (FILES[option].get("period", 0) > 8)
+    if option in BY_STEPS:
+        words += [f"algorithm._target_=distsgd.algorithms.federated.{BY_STEPS[option]}"]
     words += [f"nodes={nodes}", f"steps={STEPS}", "seed=3", "launcher=local", "optimizer.clip_norm=null"]
     config = exact(configure(f"algorithm={option}", *SMALL, *words, *overrides))
     run_processes(compare, config.ranks, config, options)

@@ -1,4 +1,4 @@
-"""FedAvg, FedProx and SCAFFOLD equal their papers' loops over clients, in the simulator and on real processes."""
+"""Methods that take steps can have clients. Those of `algorithms.federated` equal their papers' loops."""
 
 from dataclasses import dataclass
 
@@ -15,17 +15,22 @@ WORKERS, CLIENTS, PERIOD, ROUNDS, RATE = 2, 6, 3, 8, 0.05
 LINE = f"""nodes={WORKERS} gpus_per_node=1 clients={CLIENTS} algorithm.period={PERIOD} steps={PERIOD * ROUNDS}
     sampling=dirichlet optimizer=plain_sgd optimizer.lr={RATE} optimizer.weight_decay=0 schedule=constant
     model.hidden=[8] batch_size=8 problem.dtype=float64 device=cpu""".split()
+CLASSES = {"fedavg": "FedAvg", "fedprox": "FedProx", "scaffold": "Scaffold"}
+
+
+def by_steps(method):
+    return f"algorithm=distsgd.algorithms.federated:{CLASSES[method]}"
 
 
 def by_the_papers(method):
     """A server keeps the model, and each client of all has its control variate."""
-    task = Task(configure(f"algorithm={method}", *LINE, "launcher=simulated"), torch.device("cpu"))
+    task = Task(configure(by_steps(method), *LINE, "launcher=simulated"), torch.device("cpu"))
     problem, batches = task.replicas.problem, task.make_batches()
     x, c, controls = problem.x0.clone(), 0, [0] * CLIENTS
     for first in range(0, PERIOD * ROUNDS, PERIOD):
         ends, sizes = [], []
-        for worker, client in enumerate(task.sampler.clients_at(first)):
-            i, y = client.number * WORKERS + worker, x
+        for worker, client in enumerate(task.sampler.drawn(first // PERIOD)):
+            i, y = client, x
             for draw in range(first, first + PERIOD):
                 assert {*task.sampler.indices(worker, draw).tolist()} <= {*task.sampler.shards[i].tolist()}
                 _, g = problem.gradient(y, batches[worker](draw), (worker, 0, draw))
@@ -39,17 +44,17 @@ def by_the_papers(method):
 
 @pytest.mark.parametrize("method", ["fedavg", "fedprox", "scaffold"])
 def test_the_simulator_follows_the_paper(method):
-    assert relative(simulated_run(f"algorithm={method}", *LINE)[0, -1], by_the_papers(method)) < 1e-12
+    assert relative(simulated_run(by_steps(method), *LINE)[0, -1], by_the_papers(method)) < 1e-12
 
 
 @pytest.mark.multiproc
 @pytest.mark.parametrize("method", ["fedavg", "scaffold"])
 def test_real_processes_follow_the_paper(method):
-    assert relative(run(f"algorithm={method}", *LINE, "launcher=local")[1, -1], by_the_papers(method)) < 1e-12
+    assert relative(run(by_steps(method), *LINE, "launcher=local")[1, -1], by_the_papers(method)) < 1e-12
 
 
-def test_each_client_has_the_same_chance():
-    sampler = Task(configure("algorithm=fedavg", *LINE, "launcher=simulated"), torch.device("cpu")).sampler
+def test_each_client_of_a_worker_has_the_same_chance():
+    sampler = Task(configure(by_steps("scaffold"), *LINE, "launcher=simulated"), torch.device("cpu")).sampler
     numbers = torch.tensor([[each.number for each in sampler.clients_at(PERIOD * number)] for number in range(900)])
     assert all(250 < count < 350 for own in numbers.T for count in own.bincount())
 
@@ -57,7 +62,7 @@ def test_each_client_has_the_same_chance():
 @pytest.mark.parametrize(
     ("words", "problem"),
     [
-        ("algorithm=fedavg clients=7", "multiple of the 2"),
+        (f"{by_steps('scaffold')} clients=7", "multiple of the 2"),
         *((f"algorithm={name} clients=4", "the same model") for name in ("dpsgd", "noloco", "qsr", "eager_diloco")),
         ("algorithm=diloco algorithm.dropped=0.5 clients=4", "the same model"),
     ],
@@ -92,8 +97,10 @@ class WeightedGossip(Stepwise):
         s.x = total / weight
 
 
-def test_a_users_method_takes_clients_with_fresh_momentum():
-    line = [word for word in LINE if not word.startswith(("algorithm.", "optimizer="))]
+@pytest.mark.parametrize("clients", [WORKERS, 7])
+def test_a_users_method_takes_clients_with_fresh_momentum(clients):
+    line = [word for word in LINE if not word.startswith(("algorithm.", "optimizer="))] + [f"clients={clients}"]
+    line.remove(f"clients={CLIENTS}")
     own = simulated_run(f"algorithm={__name__}:OwnFedAvg", *line)
     assert relative(own[0, -1], simulated_run("algorithm=fedavg", f"algorithm.period={PERIOD}", *line)[0, -1]) < 1e-12
 

@@ -24,6 +24,7 @@ from harness import (
     simulated,
     simulated_run,
     trajectories,
+    update_steps,
 )
 from omegaconf import OmegaConf
 
@@ -33,6 +34,7 @@ from distsgd.runner.settings.config import conf_dir
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.simulator.events.simulation import Simulation
 from distsgd.runner.simulator.run import simulate
+from distsgd.runner.simulator.stacked.rounds import RoundTraining
 from distsgd.runner.simulator.stacked.rows import matrices
 from distsgd.runner.simulator.stacked.training import Training
 from distsgd.runner.training.train import train
@@ -238,7 +240,7 @@ def test_every_synchronous_method_agrees(method, shape):
     workers = [worker[SYNCHRONOUS.index(method)] for worker in on_processes(shape)]
     real = torch.stack([worker["iterates"] for worker in workers])
     assert real.shape == iterates.shape
-    assert real.shape[1] >= EPOCHS * PER_EPOCH
+    assert real.shape[1] >= EPOCHS * PER_EPOCH / update_steps(simulation.config)
     if max(group_sizes) <= 2:
         assert torch.equal(iterates, real)
     else:
@@ -263,7 +265,12 @@ def test_every_stacked_method_agrees(method, shape, tmp_path, monkeypatch):
         iterates.append(matrices(x, config.workers).repeat_interleave(config.gpus_per_worker, 0))
         after_step(training, x, before)
 
+    def watched_round(training, step=RoundTraining._step):
+        step(training)
+        iterates.append(training.state.sent[0].expand(config.ranks, -1))
+
     monkeypatch.setattr(Training, "_after_step", watched)
+    monkeypatch.setattr(RoundTraining, "_step", watched_round)
     simulate(config, tmp_path, torch.device("cpu"))
     engine = json.loads((tmp_path / "summary.json").read_text())["engine"]
     assert engine == ("events" if method in UNSTACKED else "stacked")

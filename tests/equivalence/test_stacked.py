@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 import pytest
 import torch
-from harness import configure
+from harness import FEDERATED, configure
 
 from distsgd import State, Stepwise
 from distsgd.runner.runs import checkpoints
@@ -367,4 +367,5 @@ def test_a_built_in_method_can_be_saved(method, tmp_path, monkeypatch):
     monkeypatch.setattr(stack.Timer, "is_due", True)
     monkeypatch.setattr(training.Training, "save", lambda *given: saved.append(save(*given)))
     make(tmp_path, [f"{SMALL} algorithm={method}"])
-    assert all(saved[:10])
+    updates = 1 if method.split()[0] in FEDERATED else 10  # a round has several steps
+    assert all(saved[:updates])

@@ -5,13 +5,16 @@ import sys
 from pathlib import Path
 
 import pytest
+import torch
 from releases import EIGHTH, written_by
 from stopped_stacks import LINES, results_of, saved_step
 from typed import said
 
 from distsgd.runner.main import main
+from distsgd.runner.runs import configured
 from distsgd.runner.runs.files import read_rows
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.simulator.run import simulate
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow, pytest.mark.gate, pytest.mark.parametrize("commit", [EIGHTH])]
 
@@ -42,12 +45,16 @@ def records(results):
 def test_a_stopped_simulation_ends_as_the_finished_one(name):
     finished, stopped = (results_of(name, state) for state in ("finished", "stopped"))
     line = *LINES[name].split(), "cluster.compute.seconds=0.005"  # see CHANGELOG.md
-    assert "already finished" in said(main, *line, f"results_dir={finished}")
+    is_corrected = "clients=" in LINES[name]  # its command makes a new run, so only its stored settings continue it
+    assert is_corrected or "already finished" in said(main, *line, f"results_dir={finished}")
     assert saved_step(stopped) > 0
     first = RunFolder(only_run(stopped)).evaluations_file
     first.write_text(first.read_text().replace('"virtual"', '"VIRTUAL"', 1))  # a new start would lose this mark
 
-    said(main, *line, f"results_dir={stopped}")
+    if is_corrected:
+        simulate(configured.whole(RunFolder(only_run(stopped)).config_file), only_run(stopped), torch.device("cpu"))
+    else:
+        said(main, *line, f"results_dir={stopped}")
 
     assert '"VIRTUAL"' in first.read_text()
     first.write_text(first.read_text().replace('"VIRTUAL"', '"virtual"'))
@@ -57,3 +64,5 @@ def test_a_stopped_simulation_ends_as_the_finished_one(name):
         for key, value in old.items():  # a row's times are rounded
             tolerance = {"rel": share, "abs": 1.1e-6 if key.endswith("_s") else 1e-12}
             assert row[key] == (pytest.approx(value, **tolerance) if type(value) is float else value), key
+    if is_corrected:
+        assert "made again, because each worker drew" in said(main, *line, f"results_dir={finished}")

@@ -29,6 +29,7 @@ from distsgd.runner.settings.schema import Config
 
 SGP = ("algorithm=sgp", "nodes=2")
 NO_MATTER = {
+    "round_steps",
     *("results_dir", "rerun", "dry_run", "checkpoint_every", "record_every", "warmup_iterations", "tensorboard"),
     *("dataset.root", "dataset.download", "dataset.loader_processes"),
     *("launcher.timeout_s", "launcher.rendezvous", "launcher.node_rank", "launcher.threads", "launcher.at_once"),

@@ -16,7 +16,9 @@ virtual:
     methods:
       - algorithm=allreduce compression=sign
       - algorithm=osgp,two_then_one_peer_sgp,gossip_pga,gossip_pull,gossip_push,qg_dsgdm,decoupled_momentum,d2,relaysgd
-      - algorithm=slowmo,slowmo_sgp,slowmo_osgp,bmuf,sasgd,sparseloco,split_local_sgd,step_ahead,fedprox,scaffold
+      - algorithm=slowmo,slowmo_sgp,slowmo_osgp,bmuf,sasgd,sparseloco,split_local_sgd,step_ahead
+      - algorithm=fedprox algorithm._target_=distsgd.algorithms.federated.FedProx algorithm.momentum=keep
+      - algorithm=scaffold algorithm._target_=distsgd.algorithms.federated.Scaffold algorithm.momentum=keep
       - algorithm=easgd_sync,eamsgd,lsgd,async_lsgd,async_sgd,downpour
       - algorithm=slowmo algorithm.slow_momentum=0.3 algorithm.momentum=keep
       - algorithm=bmuf algorithm.block_momentum=0.3 algorithm.momentum=keep

@@ -47,7 +47,7 @@ class LastStep:
         if promise is None or draw < promise:
             return False
         self._known.wait()
-        return draw == self.agreed
+        return self.agreed is not None and draw >= self.agreed  # an update may take several steps
 
     def close(self) -> None:
         """Announce that this process has finished training, so that the others finish too."""

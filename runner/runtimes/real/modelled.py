@@ -59,10 +59,15 @@ class Modelled:
         return self._zeros[:numbers]
 
     def begin(
-        self, draw: int, begun_s: float, reducer: DistributedDataParallel | None, group: dist.ProcessGroup | None
+        self,
+        draw: int,
+        begun_s: float,
+        reducer: DistributedDataParallel | None,
+        group: dist.ProcessGroup | None,
+        share: float = 1.0,
     ) -> None:
-        """Start timing a gradient. If there is a `group`, the gradient's padding is all-reduced over it."""
-        self._begun_s, self._seconds = begun_s, self.seconds_of(draw)
+        """Start timing a gradient on a `share` of a batch. Its padding is all-reduced over the `group`, if any."""
+        self._begun_s, self._seconds = begun_s, share * self.seconds_of(draw)
         self._averaging = None if reducer is None else (reducer, group)
         self._due = list(self.buckets) if group is not None and self.padding_ratio > 0 else []
 

@@ -12,17 +12,18 @@ from torch import Tensor
 from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.algorithms.compression.scattered import Scattered
-from distsgd.algorithms.worker import Group, Handle, LateStep, Vector
+from distsgd.algorithms.worker import Group, Handle, LateStep, Payload, Vector
 from distsgd.core.accounting import all_reduce_bytes
 from distsgd.core.elastic.buckets import SurvivingBuckets
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.member import Saved
 from distsgd.core.real.driver import drive
+from distsgd.core.real.hand_over import hand_over
 from distsgd.core.real.worker import OWN_BUFFERS, GradientRequest, RealWorker
 from distsgd.runner.data.dataset import Batches
 from distsgd.runner.problems.optimizer import LocalOptimizer
 from distsgd.runner.problems.problem import Problem
-from distsgd.runner.runtimes.metrics import WithMetrics
+from distsgd.runner.runtimes.clients import Moves, WithClients
 from distsgd.runner.runtimes.real.in_place import IN_THE_MODEL, InPlaceSteps, step_in_pieces
 from distsgd.runner.runtimes.real.modelled import Modelled
 from distsgd.runner.runtimes.real.surviving_ddp import SurvivingDDP
@@ -32,7 +33,7 @@ Reducer = Any  # torch's DDP, or `SurvivingDDP`
 DONE, HOLD = -1, -2  # orders to followers: training is over; stop for a checkpoint
 
 
-class ProcessWorker(WithMetrics, RealWorker):
+class ProcessWorker(WithClients, RealWorker):
     """A worker or server on this process. `training.components.assemble` gives it its parts."""
 
     optimizer: LocalOptimizer
@@ -82,6 +83,19 @@ class ProcessWorker(WithMetrics, RealWorker):
         counters = {name: buffer for name, buffer in self.problem.model.named_buffers() if buffer.dim() == 0}
         return self.problem.buffers() | counters
 
+    def first_buffers(self) -> dict[str, Tensor]:
+        [buffers] = self.buffers()
+        for each in buffers.values() if self.mesh.per_worker > 1 else ():
+            self.mesh.broadcast(each, self.mesh.process_of(self.rank), self.mesh.inside)
+        return buffers
+
+    def bytes_of(self, payload: Payload) -> int:
+        shares = [self.wire.share(part) for part in payload if isinstance(part, Tensor)]
+        return sum(each.nbytes for each in (*shares, *self.wire.padding(shares))) + 8 * (len(payload) - len(shares))
+
+    async def hand_over(self, moves: Moves, owned_by: Any) -> None:
+        await hand_over(self, moves, owned_by(self))
+
     def form_group(self, there: Group) -> None:
         self.mesh.part(there)
 
@@ -120,7 +134,8 @@ class ProcessWorker(WithMetrics, RealWorker):
         draw, slot = (number, self.rank) if self.batch_queue is None else divmod(number, self.size)
         if self.modelled is not None:
             beside = None if over is None else self.mesh.across(over)
-            self.modelled.begin(self.gradients if self.batch_queue is not None else draw, started_s, reducer, beside)
+            timed = self.gradients if self.batch_queue is not None else draw
+            self.modelled.begin(timed, started_s, reducer, beside, self.share)
         key = slot, self.mesh.local_rank, draw
         if is_flat:
             self.loss, g = self.problem.gradient(x, batch, key, reducer, self._note_reduced)

@@ -24,7 +24,7 @@ from distsgd.core.vectors import as_it_is, snapshot
 from distsgd.runner.cluster.codecs import speeds_of
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.problems.optimizer import LocalOptimizer
-from distsgd.runner.runtimes.metrics import WithMetrics
+from distsgd.runner.runtimes.clients import Moves, WithClients
 from distsgd.runner.simulator.events.codec_clock import CodecClock, Pipeline
 from distsgd.runner.simulator.events.engine import Inside, Task, VirtualClock
 from distsgd.runner.simulator.events.exchange import Exchange
@@ -78,7 +78,7 @@ class Cluster(Hardware):
         return pending[-1]
 
 
-class VirtualWorker(WithMetrics):
+class VirtualWorker(WithClients):
     """A worker or server on the virtual cluster. `claims` is its `batch_queue`, and `x0` the common starting point."""
 
     clock: VirtualClock
@@ -160,6 +160,19 @@ class VirtualWorker(WithMetrics):
     def set_buffers(self, buffers: list[Buffers]) -> None:
         self.cluster.source.set_buffers(self.processes, buffers)
 
+    def first_buffers(self) -> Buffers:
+        return next(iter(self.buffers()), {})
+
+    def bytes_of(self, payload: Payload) -> int:
+        _, of_vectors, of_scalars = self.cluster.measure(payload)
+        return of_vectors + of_scalars
+
+    async def hand_over(self, moves: Moves, owned_by: Any) -> None:
+        """It takes no time, because a real client has its state with it."""
+        for client, source, target in moves:
+            if target == self.rank and client in (theirs := owned_by(self.cluster.workers[source])):
+                owned_by(self)[client] = theirs.pop(client)
+
     # -- gradients and means ---------------------------------------------------------------------------------------
 
     def has_work(self) -> Ready[bool]:
@@ -175,7 +188,7 @@ class VirtualWorker(WithMetrics):
         """Start computing on a mini-batch. Return the computation and its duration in virtual seconds."""
         slot, draw = self.last_batch() if again else self.next_batch()
         work = self.cluster.source.begin(x, self.processes, slot, draw)
-        seconds = self.cluster.seconds_of(self.rank, draw if self.batch_queue is None else self.gradients)
+        seconds = self.share * self.cluster.seconds_of(self.rank, draw if self.batch_queue is None else self.gradients)
         return work, seconds + self.codec.left_s if self.codec else seconds
 
     def descend(self, x: Vector, g: Vector, prepared: bool = False) -> Vector:

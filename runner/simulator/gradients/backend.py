@@ -39,20 +39,30 @@ class Backend(ABC):
         be `xs` itself.
         """
         if team.lanes == 1:
-            return self._of_processes(xs, team, draws, out, scale)
+            return self._by_size(xs, team, draws, out, scale)
         xs = xs[:, None].expand(-1, team.lanes, -1).flatten(0, 1)
         losses = self._of_processes(xs, team, draws, g := xs.new_empty(xs.shape), None)
         store(g.view(len(out), team.lanes, -1).mean(1), out, scale)
         return losses.view(len(out), -1).mean(1)
 
+    def _by_size(self, xs: Tensor, team: Team, draws: Draws, out: Tensor, scale: Tensor | None) -> Tensor:
+        if len(parts := team.by_size(draws)) == 1:
+            return self._of_processes(xs, team, draws, out, scale)
+        return torch.cat(
+            [
+                self._of_processes(xs[rows], part, own, out[rows], None if scale is None else scale[rows])
+                for rows, part, own in parts
+            ]
+        )
+
     @abstractmethod
     def _of_processes(self, xs: Tensor, team: Team, draws: Draws, out: Tensor, scale: Tensor | None) -> Tensor:
-        """Do what `gradients` does, with a row for each process."""
+        """Do what `gradients` does, with a row for each process, and batches of one size."""
 
     def separately(self, xs: Sequence[Tensor], team: Team, draws: Draws) -> Iterable[tuple[Tensor, Tensor]]:
         """Return each process's loss and gradient, for iterates that are separate vectors."""
         matrix = torch.stack([*xs])
-        losses = self._of_processes(matrix, team, draws, out := torch.empty_like(matrix), None)
+        losses = self._by_size(matrix, team, draws, out := torch.empty_like(matrix), None)
         return zip(losses.unbind(), out.unbind(), strict=True)
 
     def scores(self, replicas: Replicas, xs: Vectors, buffers: Sequence[Buffers], samples: Samples) -> Tensor:

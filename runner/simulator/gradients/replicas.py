@@ -43,6 +43,8 @@ class Replicas:
     `threads_per_worker` affects rounding. Torch sets it per thread, so the pool's threads and the caller all get it.
     """
 
+    size_at: Callable[[int, int], int] | None = None  # the samples of a rank's draw, if batches differ in that
+
     def __init__(
         self, problem: Problem, build: Callable[[], Problem], ranks: int, threads: int, threads_per_worker: int
     ) -> None:

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import groupby
+from itertools import groupby, pairwise, starmap
 from typing import Any, NamedTuple
 
 import torch
@@ -48,6 +48,18 @@ class Team:
     def _side_by_side(self) -> Callable[[int], Batch]:
         runs = groupby(self.processes, lambda each: each.replicas)
         return side_by_side([[each.batches for each in run] for _, run in runs])
+
+    def by_size(self, draws: Draws) -> list[tuple[slice, Team, Draws]]:
+        """Cut the team where the size of its mini-batches changes. Return each part's rows, team and draws."""
+        size_at = self.processes[0].replicas.size_at
+        if size_at is None or isinstance(draws, int):
+            return [(slice(None), self, draws)]
+        sizes = [size_at(each.rank, draw) for each, draw in zip(self.processes, draws, strict=True)]
+        cuts = [0, *(row for row in range(1, len(sizes)) if sizes[row] != sizes[row - 1]), len(sizes)]
+        if len(cuts) == 2:
+            return [(slice(None), self, draws)]
+        vars(self).pop("joined_buffers", None)  # the parts take them over
+        return [(rows, Team(self.processes[rows]), draws[rows]) for rows in starmap(slice, pairwise(cuts))]
 
     def keys(self, draws: Draws) -> Sequence[Key]:
         """Return what seeds each process's random numbers. The last number of a key is the draw."""

@@ -35,6 +35,7 @@ class Clock:
         self.lacking = len(workers)  # those without counters for the next step
         whole, compresses = layout_of(task.replicas.problem.x0[None]), bool(config.compression)
         for worker in workers:
+            worker.clients_at = None  # the trace has all that the clients mean for the times
             run = replay(worker, partial(self._next_step, worker.rank), trace.mixings, whole, compresses)
             run = worker.codec.steps(run) if worker.codec else run
             self.simulation.cluster.start(worker, run, partial(self._note, worker))

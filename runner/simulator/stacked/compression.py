@@ -18,6 +18,7 @@ from distsgd.algorithms.compression.pieces import CPU_PIECE, Room, as_one_piece
 from distsgd.algorithms.compression.sparse_2bit import Sparse2Bit
 from distsgd.algorithms.worker import Group, Layer, Worker
 from distsgd.core.compressing import UNSENT, compressed_mean
+from distsgd.core.federated.roster import OF_A_CLIENT
 from distsgd.core.handles import Ready
 from distsgd.core.member import GRADIENTS, adapted, changes_of
 from distsgd.core.seeds import stream_seed
@@ -46,6 +47,7 @@ class Compressor:
         self.overlaps_means = sends_early(algorithm)
         self.size, self.seed, self.layers, self.progress = config.workers, config.seed, layers, 0
         self.error_feedback: dict[str, Memory] = {}
+        self.of_clients: dict[tuple[str, str], dict[int, Tensor]] = {}  # the feedback of idle ones, by kind and name
         self._worker = cast("Worker", self)
 
     def save(self) -> list[dict[str, Memory]]:
@@ -58,6 +60,14 @@ class Compressor:
             kind: {name: torch.stack([own[kind][name] for own in saved]) for name in memory}
             for kind, memory in saved[0].items()
         }
+
+    def change_clients(self, before: Sequence[int], drawn: Sequence[int]) -> None:
+        """Replace the error feedback of the last round's clients by that of this round's."""
+        for kind, memory in self.error_feedback.items():
+            for name in memory.keys() & OF_A_CLIENT:
+                kept, zero = self.of_clients.setdefault((kind, name), {}), torch.zeros_like(memory[name][0])
+                kept |= zip(before, map(Tensor.clone, memory[name]), strict=True)
+                memory[name] = torch.stack([kept.pop(client, zero) for client in drawn])
 
     # -- what a method asks for ------------------------------------------------------------------------------------
 

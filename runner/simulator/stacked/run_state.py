@@ -58,6 +58,7 @@ class RunState:
             "optimizers": [each.state_dict() for each in self.optimizers],
             "buffers": self.replicas.buffers,
             "left_out": self.compressor.save() if self.compressor else [],
+            "of_clients": self.compressor.of_clients if self.compressor else {},
         }
 
     def load(self, saved: dict[str, Any]) -> None:
@@ -66,6 +67,7 @@ class RunState:
         self.replicas.buffers = saved["buffers"]
         if self.compressor:
             self.compressor.load(saved["left_out"])
+            self.compressor.of_clients = saved.get("of_clients", {})
 
     def _cut_anew(self, states: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Give the optimizers' saved states this run's pieces. Another backend has cut the workers differently."""

@@ -14,6 +14,7 @@ from distsgd.runner.settings.schema import Config
 from distsgd.runner.simulator.gradients.backend import Backend
 from distsgd.runner.simulator.stacked.clock import Clock
 from distsgd.runner.simulator.stacked.records import Record, Timeline
+from distsgd.runner.simulator.stacked.rounds import RoundTraining
 from distsgd.runner.simulator.stacked.training import Training
 from distsgd.runner.simulator.stacked.trajectory import Trajectory
 from distsgd.runner.training.by_time import Timer
@@ -28,7 +29,8 @@ def train_stack(trajectories: Sequence[Trajectory], backend: Backend | None) -> 
     (config, folder), task = trajectories[0].runs[0], trajectories[0].task
     newest = checkpoints.newest(folder)
     saved = checkpoints.load(folder, newest["step"], 0, task.replicas.problem.device) if newest else {}
-    training, timelines = Training(trajectories, backend, saved), dict[str, Timeline]()
+    kind = RoundTraining if config.is_federated else Training
+    training, timelines = kind(trajectories, backend, saved), dict[str, Timeline]()
     losses = Readback()
     with ExitStack() as files:
 
@@ -74,7 +76,7 @@ def _record(training: Training, records: dict[Trajectory, list[Record]], timer: 
             for record in (record for own in records.values() for record in own):
                 record.save()
             flushed_s = time.monotonic()  # afterwards, because the host has waited for the device
-        if timer.is_due and not training.worker.steps.ahead:
+        if timer.is_due and not training.is_ahead:
             for trajectory, own in records.items():
                 _save_checkpoint(training, trajectory, own)
             timer.restart()

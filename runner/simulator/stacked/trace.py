@@ -8,7 +8,8 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.topology import Mixing
-from distsgd.algorithms.worker import Vector, Worker
+from distsgd.algorithms.worker import Payload, Vector, Worker
+from distsgd.core.federated.members import meet
 from distsgd.core.stand_in import STAND_IN
 from distsgd.runner.simulator.stacked.rows import NotStackableError
 
@@ -24,8 +25,8 @@ class Step(NamedTuple):
 
     @property
     def batches(self) -> int:
-        """The number of new mini-batches that it asks for."""
-        return sum(call[0] == "gradient" for call in self.calls)
+        """The number of new mini-batches that it asks for, or that its round counts as."""
+        return sum(call[1] if call[0] == "round" else call[0] == "gradient" for call in self.calls)
 
 
 def layout_of(x: Tensor | float) -> Layout:
@@ -100,6 +101,14 @@ class Trace:
         self._under_way = {number: (since, lambda: None) for number, since in saved["under_way"].items()}
 
 
+async def _round(worker: Any, steps: int, work: Any, compressible: Any, x: Vector, up: Payload, down: Payload) -> None:
+    """`work` lists each worker's gradients, with their draws and sizes."""
+    worker.step += steps
+    for draw, share in work[worker.rank]:
+        await worker.gradient_on(x, draw, share)
+    await meet(worker, up, compressible, {}, lambda _: down, down)
+
+
 async def replay(
     worker: Worker, next_step: Callable[[], Step | None], mixings: list[Mixing], whole: Layout, compresses: bool
 ) -> AsyncGenerator[Vector]:
@@ -121,6 +130,16 @@ async def replay(
                     continue
                 case "gradient" | "again" as kind, size:
                     handle = worker.gradient(blank(whole), size and worker.adjacent(size), again=kind == "again")
+                case "round", steps, work, compressible, up, down:
+                    await _round(
+                        worker,
+                        steps,
+                        work,
+                        compressible,
+                        blank(whole),
+                        *(tuple(map(blank, each)) for each in (up, down)),
+                    )
+                    continue
                 case "mean", layout, size, since, of:
                     handle = worker.all_reduce(blank(layout), worker.adjacent(size), since and blank(since), of)
                 case "mix", layouts, number, in_turns:

@@ -62,6 +62,11 @@ class Training:
                 trajectories[0].replicas.load_generators(saved["generators"])
         self._begin(trajectories, saved and saved["method"])
 
+    @property
+    def is_ahead(self) -> bool:
+        """Whether steps were taken that the method has not asked for yet."""
+        return bool(self.worker.steps.ahead)
+
     def score_start(self) -> list[Row]:
         """Return the scores of each trajectory before its first step."""
         starts = (
@@ -191,10 +196,12 @@ class Training:
                 roots[f"schedule {number}"] = schedule
         return state_in(roots, saved)
 
-    def _has_state_in_one_place(self, runs: list[int]) -> bool:
+    def _is_unchanged(self, runs: list[int]) -> bool:
         trajectories = (self.trajectories[run] for run in runs)
-        is_unchanged = not any(changed(self._unsaved[each], self._unsaved_state(each)) for each in trajectories)
-        return is_unchanged and type(self.algorithm).run is Stepwise.run
+        return not any(changed(self._unsaved[each], self._unsaved_state(each)) for each in trajectories)
+
+    def _has_state_in_one_place(self, runs: list[int]) -> bool:
+        return self._is_unchanged(runs) and type(self.algorithm).run is Stepwise.run
 
     def _method(self, runs: list[int]) -> dict[str, Any] | None:
         """Return the method's state in these runs, or None if it cannot be copied."""

@@ -12,6 +12,7 @@ from torch import Tensor
 
 from distsgd.algorithms.topology import Graph, Mixing
 from distsgd.algorithms.worker import Group, LateStep, Payload
+from distsgd.core.federated.roster import Roster
 from distsgd.core.handles import Ready
 from distsgd.core.layers import placed
 from distsgd.core.member import GRADIENTS, NO_BATCH_YET, Client
@@ -159,10 +160,13 @@ class StackedWorker:
 
     @property
     def clients(self) -> int:
-        return self.run_states[0].clients_at(0)[0].hosted
+        if hosted := self.run_states[0].clients_at(0)[0].hosted:
+            return hosted
+        raise NotStackableError("the method asks for hosted clients")
 
     @property
     def client(self) -> Tensor:
+        assert self.clients
         return self._of_clients(lambda each: [each.number], torch.empty(0, dtype=torch.int64, device="cpu"))
 
     def _of_clients(self, read: Callable[[Client], object], like: Tensor) -> Tensor:
@@ -256,6 +260,7 @@ class StackedWorker:
     def _gradient(self, x: Tensor, size: int | None, again: bool) -> Tensor | Deferred:
         self._settle_gradient()
         if not again:
+            self._change_clients()
             for optimizer in self._optimizers:  # the method may not have called `descend` for the last mini-batch
                 optimizer.go_to(self.progress)
             self.progress, self.rate_taken = self.progress + 1, self.run_states[0].lr
@@ -275,6 +280,14 @@ class StackedWorker:
             mean = _means(g, size)
         self.steps.measure(mean, self.progress)
         return mean
+
+    def _change_clients(self) -> None:
+        for run in self.run_states:
+            if isinstance(roster := run.clients_at, Roster) and (number := roster.round_after(self.progress)):
+                for optimizer in run.optimizers if roster.forgets else ():
+                    optimizer.forget()
+                if roster.passes_feedback and run.compressor:
+                    run.compressor.change_clients(roster.drawn(number - 1), roster.drawn(number))
 
     def _settle_gradient(self) -> None:
         if self._deferred is not None and not self._deferred.is_used:  # its losses and BatchNorm's statistics count

@@ -4,7 +4,7 @@ import re
 from functools import cache
 
 import pytest
-from harness import configure
+from harness import FEDERATED, configure
 
 from distsgd.runner.commands import announcements
 from distsgd.runner.configuration.advice import warnings
@@ -19,12 +19,13 @@ EXAMPLE = "experiment=text/example_virtual"
 SAME_AS = {
     **dict.fromkeys(("allreduce_then_diloco", "allreduce_then_noloco", "allreduce_then_sgp"), "allreduce"),
     **dict.fromkeys(("post_local_sgd", "sync_sgd"), "allreduce"),
-    **dict.fromkeys(("k_avg", "hier_avg", "fedavg"), "local_sgd"),
+    **dict.fromkeys(("k_avg", "hier_avg"), "local_sgd"),
     "hier_sasgd": "sasgd",
     "grouping_sgd": "async_sgd",
 }
 """In this example no switch of methods is reached, and every group has one worker."""
 LINES = [*sorted(f"algorithm={path.stem}" for path in (conf_dir() / "algorithm").glob("*.yaml")), "compression=sign"]
+LINES = [line for line in LINES if line.partition("=")[2] not in FEDERATED]  # the study has none with a server
 
 
 @cache

@@ -120,6 +120,7 @@ def test_a_class_of_your_own_keeps_its_letters(tmp_path: Path) -> None:
 def test_every_letter_stands_for_a_key_that_exists() -> None:
     options = [read_yaml(path)[0] for path in (conf_dir() / "algorithm").glob("*.yaml")]
     for name, letters in declared("paper_symbols").items():
-        keys = {key for option in options if option.get("_target_") == name for key in option}
+        today = name.replace(".federated.", ".fedavg.")  # a user's loop builds the first from the file of the second
+        keys = {key for option in options if option.get("_target_") == today for key in option}
         assert set(letters.values()) <= keys, name
         assert keys.isdisjoint(letters), name

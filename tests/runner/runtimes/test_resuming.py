@@ -2,7 +2,7 @@
 
 import pytest
 import torch
-from harness import configure
+from harness import FEDERATED, configure
 
 from distsgd.core.torch_shortcuts import is_untouched, lazy_copy
 from distsgd.runner.runs import checkpoints
@@ -65,7 +65,8 @@ def assert_resumes(line, folder, monkeypatch, capsys, starts_again=False):
 @pytest.mark.slow_after_first
 @pytest.mark.parametrize("method", METHODS)
 def test_every_method_resumes(method, tmp_path, monkeypatch, capsys):
-    assert_resumes(f"algorithm={method} problem.batched=false", tmp_path, monkeypatch, capsys)
+    short = "algorithm.period=2" * (method in FEDERATED)  # a checkpoint counts whole rounds
+    assert_resumes(f"algorithm={method} {short} problem.batched=false", tmp_path, monkeypatch, capsys)
 
 
 @pytest.mark.slow_after_first
@@ -86,7 +87,8 @@ def test_every_method_resumes(method, tmp_path, monkeypatch, capsys):
         f"algorithm=sgp {FAILS} model=resnet20 {IMAGES}",
         f"algorithm=local_sgd algorithm.period=2 failures.collective=continue {FAILS}",
         "algorithm=diloco algorithm.period=3 algorithm.base.by_speed=true",
-        "algorithm=fedavg clients=12 sampling=dirichlet algorithm.period=3 problem.batched=false",
+        "algorithm=scaffold clients=12 sampling=dirichlet algorithm.period=3 problem.batched=false",
+        "algorithm=local_sgd clients=12 algorithm.period=3 compression=top_k problem.batched=false",
     ],
 )
 def test_other_runs_resume(line, tmp_path, monkeypatch, capsys):

@@ -16,7 +16,7 @@ from distsgd.runner.simulator.stacked.worker import StackedWorker
 
 CPU = torch.device("cpu")
 LINE = ["launcher=simulated", "nodes=4", "gpus_per_node=1", "steps=4", "batch_size=2"]
-SCAFFOLD = [*LINE, "algorithm=scaffold", "clients=400"]
+SCAFFOLD = [*LINE, "algorithm=distsgd.algorithms.federated:Scaffold", "clients=400"]  # a matrix for its clients
 MODEL_BYTES = 4 * 4810
 calls = []
 
@@ -79,6 +79,15 @@ def test_a_rehearsal_counts_the_state_of_the_method_and_the_optimizer(is_batched
     assert kept(*LINE, "optimizer=adamw") - kept(*LINE, "optimizer=plain_sgd") == 2 * 4
 
 
+def test_only_the_clients_that_a_run_draws_count():
+    def kept(method, rounds):
+        line = [*LINE[:3], f"algorithm={method}", "clients=400", f"rounds={rounds}"]
+        return select.choose(configure(*line), 1, 1e9).copies.kept
+
+    assert kept("scaffold", 1) - kept("fedavg", 1) == pytest.approx(4)
+    assert kept("scaffold", 5000) - kept("fedavg", 5000) == pytest.approx(400)
+
+
 def test_a_state_that_grows_counts_too():
     line = [*LINE, "steps=1000", f"algorithm={__name__}:Own", "algorithm.does=remember"]
     short, long = (select.choose(configure(*line, f"algorithm.most={most}"), 1, 1e9) for most in (20, 500))
@@ -92,7 +101,7 @@ def test_a_rehearsal_leaves_nothing_in_the_users_module():
     assert (choice.engine, calls) == ("events", [])
 
 
-@pytest.mark.parametrize(("method", "sizes"), [("scaffold", [2, 2]), ("fedavg", [4])])
+@pytest.mark.parametrize(("method", "sizes"), [("distsgd.algorithms.federated:Scaffold", [2, 2]), ("local_sgd", [4])])
 def test_a_stack_has_as_many_runs_as_fit(method, sizes, tmp_path, monkeypatch):
     found = []
     monkeypatch.setattr(memory, "free_memory", lambda: 1500 * MODEL_BYTES)

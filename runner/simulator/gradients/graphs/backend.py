@@ -14,6 +14,7 @@ from distsgd.runner.simulator.gradients.backend import Backend, Samples, Vectors
 from distsgd.runner.simulator.gradients.graphs.passes import ScoringPass, TrainingPasses, probe_training
 from distsgd.runner.simulator.gradients.graphs.probe import CannotCaptureError
 from distsgd.runner.simulator.gradients.graphs.streams import Stream, side_by_side
+from distsgd.runner.simulator.gradients.loop import Loop
 from distsgd.runner.simulator.gradients.replicas import Replicas
 from distsgd.runner.simulator.gradients.team import Draws, Team
 
@@ -50,6 +51,8 @@ class Graphs(Backend):
 
     def _of_processes(self, xs: Tensor, team: Team, draws: Draws, out: Tensor, scale: Tensor | None) -> Tensor:
         inputs, targets = team.batches(draws)
+        if inputs.shape[1:] != self._like[0].shape:  # such as a client's last batch
+            return Loop().gradients(xs, Team(team.processes), draws, out, scale)
         keys, spans = team.keys(draws), [*self._spans(team)]
         for passes, ranks, rows in spans:
             passes.load(ranks, xs[rows], (inputs[rows], targets[rows]))

@@ -1,0 +1,208 @@
+"""The numbers of a round: a client's visit, the compression of its message, and the server's step."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple, Protocol
+
+import torch
+from torch import Tensor
+
+from distsgd.algorithms.rounds import Client, Federated, Names, Server
+from distsgd.algorithms.worker import Layer, Payload, Vector
+from distsgd.core.federated.parts import Parts, Statistics
+from distsgd.core.federated.roster import Roster, Visit
+from distsgd.core.stand_in import StandIn
+from distsgd.core.vectors import as_it_is
+from distsgd.errors import RunFailedError
+
+
+@dataclass
+class Owned:
+    """What follows a client from round to round."""
+
+    kept: dict[str, Any] = field(default_factory=dict)
+    layers: Vector | None = None  # its private entries
+    statistics: Statistics = field(default_factory=dict)  # its private ones
+    unsent: dict[int, Vector] = field(default_factory=dict)  # the error feedback of each part of its message
+
+    def __bool__(self) -> bool:
+        return bool(self.kept or self.layers is not None or self.statistics or self.unsent)
+
+
+@dataclass
+class RoundState:
+    """All that a worker or a stack has between two rounds."""
+
+    server: Server | None  # None on the workers that do not host it
+    sent: Payload  # for the next round's clients. It begins with the server's model
+    statistics: Statistics  # the server's
+    owned: dict[int, Owned] = field(default_factory=dict)  # by client; only those who are here and own something
+    holders: dict[int, int] = field(default_factory=dict)  # the worker on which each client was last
+
+
+class Result(NamedTuple):
+    """What a client has made in a round."""
+
+    values: Payload  # the change of its model, and what else `update` has returned
+    message: Payload
+    owned: Owned
+
+
+class Codec(Protocol):
+    """The part of a worker that compresses."""
+
+    compression: Any
+
+    def compressed(self, x: Vector) -> Payload: ...
+    def expanded(self, payload: Payload, like: Vector) -> Vector: ...
+
+
+class Federation:
+    """A method with the clients of a run that has so many `steps`, and whose model begins at x with `statistics`."""
+
+    def __init__(
+        self, method: Federated, roster: Roster, steps: int, x: Vector, layers: Sequence[Layer], statistics: Statistics
+    ) -> None:
+        self.method, self.roster, self.steps = method, roster, steps
+        self.period = roster.period or method.period
+        self.stride, self.samples = roster.stride or self.period, sum(roster.sizes)
+        self.parts = Parts(x, layers, statistics, method.private)
+
+    def begin(self, x: Vector, statistics: Statistics) -> RoundState:
+        self.method.begin(server := Server(x, len(self.roster.sizes)))
+        return RoundState(server, _copies(self.method.send(server)), statistics)
+
+    def end_of(self, number: int) -> int:
+        """Return the step at which a round ends."""
+        return min((number + 1) * self.period, self.steps)
+
+    def _start_of(self, owned: Owned, state: RoundState) -> tuple[Vector, Statistics]:
+        x = as_it_is(state.sent[0])
+        if owned.layers is not None and self.parts.own is not None:
+            x = x.index_copy(0, self.parts.own, owned.layers)
+        return x, state.statistics | owned.statistics
+
+    def own_model(self, number: int, state: RoundState) -> tuple[Vector, Statistics]:
+        """Return a client's own model. `state` must be that of its holder, if it has one."""
+        owned = state.owned.get(number, Owned())
+        x, statistics = self._start_of(owned, state)
+        return self.method.personal(x, owned.kept), statistics
+
+    async def visit(self, client: Seated, state: RoundState) -> Result:
+        """Let a client train. This changes nothing in the state."""
+        before, parts = state.owned.get(client.number) or Owned(), self.parts
+        x, statistics = self._start_of(before, state)
+        client.kept = dict(before.kept)
+        client.set_statistics(statistics)
+        if not client.keeps_momentum:
+            client.forget()
+        returned = await self.method.update(client, x, *_copies(state.sent[1:]))
+        y, *more = returned if isinstance(returned, tuple) and returned else (returned,)
+        if not parts.is_model(y):
+            raise RunFailedError("update(client, x) must return the client's new model, or a tuple that begins with it")
+        values, statistics = (y - state.sent[0], *more), client.statistics()
+        layers = None if parts.own is None else y[parts.own]
+        own = {name: statistics[name].clone() for name in parts.own_statistics}
+        return Result(values, parts.packed(values, statistics), Owned(client.kept, layers, own, dict(before.unsent)))
+
+    def keep(self, state: RoundState, number: int, owned: Owned) -> None:
+        """Store what a client owns after its round. One that owns nothing takes no memory."""
+        if owned:
+            state.owned[number] = owned
+        else:
+            state.owned.pop(number, None)
+
+    def compressible(self, result: Result) -> tuple[bool, ...]:
+        """Return which parts of a message the run's compression takes."""
+        return *map(self.parts.is_model, result.values), *[False] * (len(result.message) - len(result.values))
+
+    def serve(self, state: RoundState, number: int, lr: float, messages: Sequence[Payload], like: Payload) -> Payload:
+        """Take the server's step, and return its message. `like` is the values of any client."""
+        server, parts, statistics = state.server, self.parts, state.statistics
+        assert server is not None
+        if isinstance(server.x, StandIn):
+            return parts.packed(state.sent, statistics)
+        visits, is_weighted = self.roster.visits(number), self.method.weighted
+        sizes = parts.rows([each.samples if is_weighted else 1 for each in visits], 0.0, server.x)
+        server.round, server.lr, server.drawn = number, lr, [each.number for each in visits]
+        server.weights = sizes / sizes.sum()
+        server.shares = sizes / (self.samples if is_weighted else server.clients)
+        columns = [*zip(*messages, strict=True)]
+        self.method.aggregate(server, *(parts.rows(*each, server.x) for each in zip(columns, like, strict=False)))
+        message = parts.packed(_copies(self.method.send(server)), statistics)
+        if not parts.shared_statistics:
+            return message
+        before, rows = message[-1], torch.stack([*columns[-1]])
+        changes = (rows - before).where(rows != before, 0)  # a constant stays exact, and may be infinite
+        return *message[:-1], before + server.mean(changes.to(server.x.dtype)).to(before.dtype)
+
+    def receive(self, state: RoundState, message: Payload) -> None:
+        """Take the server's message."""
+        state.sent, state.statistics = self.parts.unpacked(message, state.sent, state.statistics)
+
+
+class Seated(Client):
+    """The client that a worker has in a round. A runtime's subclass computes for it."""
+
+    def __init__(
+        self, federation: Federation, number: int, worker: int, visit: Visit, settings: Any, lr: float
+    ) -> None:
+        self.federation, self.round, self.worker, self.lr = federation, number, worker, lr
+        self.number, self.samples, self._per_epoch = visit
+        self.layers, self.steps = federation.parts.layers, 0
+        self.optimizer = settings
+        self.keeps_momentum = federation.method.momentum == "keep" and not federation.roster.is_sampled
+
+    def batches(self, *, epochs: int | None = None, steps: int | None = None) -> range:
+        if steps is None:
+            federation = self.federation
+            epochs = federation.method.local_epochs if epochs is None else epochs
+            whole = federation.end_of(self.round) - self.round * federation.period
+            steps = whole if epochs is None else epochs * self._per_epoch
+        if steps < 0:
+            raise RunFailedError(f"a client takes 0 or more mini-batches, not {steps}")
+        self.steps += steps
+        return range(self.steps - steps, self.steps)
+
+    def draw_of(self, batch: int) -> int:
+        if not 0 <= batch < self.steps:
+            raise RunFailedError(f"client.gradient(y, {batch}) needs a number that client.batches() has returned")
+        return self.round * self.federation.stride + batch
+
+    def mask(self, names: Names) -> Tensor:
+        return self.federation.parts.mask(names)
+
+    def statistics(self) -> Statistics:
+        """Return those of the model that it trains. They may be the model's own tensors."""
+        raise NotImplementedError
+
+    def set_statistics(self, statistics: Statistics) -> None:
+        raise NotImplementedError
+
+
+def floats_of(buffers: Mapping[str, Tensor]) -> Statistics:
+    return {name: each for name, each in buffers.items() if each.is_floating_point()}
+
+
+def encoded(codec: Codec, message: Payload, compressible: Sequence[bool], unsent: dict[int, Vector]) -> list[Payload]:
+    """Return what is sent for each part of a client's message, and update its error feedback."""
+
+    def compressed(place: int, part: Vector) -> Payload:
+        part = part + unsent[place] if place in unsent else part
+        payload = codec.compressed(part)
+        if codec.compression.feedback:
+            unsent[place] = part - codec.expanded(payload, part)
+        return payload
+
+    parts = enumerate(zip(message, compressible, strict=True))
+    return [compressed(place, part) if may and codec.compression else (part,) for place, (part, may) in parts]
+
+
+def decoded(codec: Codec, payloads: Sequence[Payload], compressible: Sequence[bool], like: Payload) -> Payload:
+    """Undo `encoded`."""
+    parts = zip(payloads, compressible, like, strict=True)
+    return tuple(codec.expanded(sent, each) if may and codec.compression else sent[0] for sent, may, each in parts)
+
+
+def _copies(values: Payload) -> Payload:
+    return tuple(as_it_is(each) if isinstance(each, Tensor) else each for each in values)

@@ -1,0 +1,43 @@
+"""Federated methods as a user writes them."""
+
+from dataclasses import dataclass, field
+
+from torch import nn
+
+from distsgd import Federated
+
+
+def normalized():
+    return nn.Sequential(nn.Flatten(), nn.Linear(64, 6), nn.BatchNorm1d(6), nn.ReLU(), nn.Linear(6, 10))
+
+
+@dataclass
+class FedRep(Federated):
+    private: list[str | int] = field(default_factory=lambda: [-1])
+
+    async def update(self, client, x):
+        head = client.mask(self.private)
+        return await client.train(await client.train(x, only=head, epochs=2), only=~head)
+
+
+@dataclass
+class Ditto(Federated):
+    async def update(self, client, x):
+        client.kept["v"] = await client.train(client.kept.get("v", x), lambda v, g: g + 0.1 * (v - x))
+        client.record(drift=(client.kept["v"] - x).norm())
+        return await client.train(x)
+
+    def personal(self, x, kept):
+        return kept.get("v", x)
+
+
+@dataclass
+class OwnLoop(Federated):
+    """FedAvg, but it branches on values and on its client."""
+
+    async def update(self, client, x):
+        for batch in client.batches():
+            if client.number % 2 and x.norm() > 0:
+                await client.gradient(2 * x, batch)
+            x = client.descend(x, await client.gradient(x, batch))
+        return x
