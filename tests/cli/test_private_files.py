@@ -112,6 +112,25 @@ def test_an_open_log_goes_on_after_its_true_rows(mode):
         assert Path("log").read_text() == "log goes on"
 
 
+def test_private_files_follow_a_working_folder_that_has_moved(monkeypatch, tmp_path):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    old, new = tmp_path / "old", tmp_path / "new"
+    old.mkdir()
+    with muted() as files:
+        with file_calls.undiverted():
+            files.follow_working_folder(old)
+        append(old / "log")
+        files.is_replay = True
+        append(old / "replayed")
+        files.is_replay = False
+        with file_calls.undiverted():
+            files.follow_working_folder(old.rename(new))
+        append(new / "log")
+        assert (new / "log").read_text() == "moremore"
+        with file_calls.undiverted():
+            assert {each: files.is_true(each) for each in files.files()} == {new / "log": True, new / "replayed": False}
+
+
 def test_another_program_may_fill_a_folder_anew():
     with in_folder(), muted():
         shutil.rmtree("out")
@@ -163,8 +182,8 @@ def test_what_follows_the_load_of_a_false_checkpoint_is_false(is_false):
     [
         *((name, True) for name in ("out/best.pt", "cached_model.pt", "/data/run/log.csv", "~/runs/log.csv")),
         *((name, False) for name in (".hf_cache/x.npy", "wandb/x", "x.lock", "/dev/null", "~/.netrc", "/tmp")),
-        *((name, True) for name in ("../other", "/tmp/out/log.csv", "/var/tmp/model.pt", "/tmp/tmp_trainer/x")),
-        *((name, False) for name in ("../tmp0a1b2c3d/x", "../tmp0a1b2c3d.ptx", "/tmp/torchinductor_user/x.py")),
+        *((name, True) for name in ("../other", "/tmp/out/log.csv", "/var/tmp/model.pt", "/tmp/tmp_results/x")),
+        *((name, False) for name in ("/tmp/ray/session/x", "/tmp/torchinductor_user/x.py")),
         *((name, True) for name in ("runs/kv_cache/best.pt", "cache_size=64/log.csv", "WandB/x")),
         *((name, False) for name in ("a/__pycache__/x.pyc", ".cache/a/x.bin")),
         ("../tmp0a1b2c3d/events.out.tfevents.1", True),
@@ -223,8 +242,12 @@ def test_other_programs_find_the_temporary_files_of_a_muted_script():
             assert subprocess.check_output(["cat", path]) == b"written"
 
 
-def test_a_temporary_folder_of_the_job_holds_no_results(monkeypatch):
-    with in_folder():
-        monkeypatch.setattr(tempfile, "tempdir", "/scratch/job-1")
-        assert Path("/scratch/job-1/ready") not in Scope([])
-        assert Path("/scratch/job-2/ready") in Scope([])
+def test_tmpdir_has_results_and_temporary_files_like_any_temporary_folder(monkeypatch, tmp_path):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    (results := tmp_path / "tmp_results").mkdir()
+    earlier = Path(tempfile.mkdtemp())
+    with in_folder(), muted(), tempfile.NamedTemporaryFile(delete=False) as file:
+        paths = [earlier / "x", Path(tempfile.mkdtemp(), "x"), Path(file.name), results / "log", tmp_path / "log"]
+        for path in paths:
+            append(path)
+    assert [path.exists() for path in paths] == [True, True, True, False, False]

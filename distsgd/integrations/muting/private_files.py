@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from distsgd.core.files import replacing
+from distsgd.core.files import read_json, replacing, write_json
 from distsgd.integrations.muting.scope import Scope
 
 LARGEST_COPY = 256 << 20  # bytes. A larger file that is opened for update holds data, as with numpy's memmap
@@ -211,6 +211,18 @@ class PrivateFiles:
     def is_anothers(self, path: Path, since: float) -> bool:
         """Return whether another machine has written the real file since then."""
         return path.exists() and path.stat().st_mtime >= since and _stamped(path) not in self.made
+
+    def follow_working_folder(self, working_folder: Path) -> None:
+        """Take along the private files if the user has moved or copied it. Another process may be doing the same."""
+        note = self.root.with_name("working_folder.json")
+        if (earlier := Path((read_json(note) or {}).get("path", working_folder))) != working_folder:
+            for path in [each for each in self.files() if each.is_relative_to(earlier)]:
+                self.replayed.set(moved := working_folder / path.relative_to(earlier), not self.is_true(path))
+                with suppress(FileNotFoundError):
+                    os.renames(self.twin(path), self.twin(moved))
+        with suppress(OSError):
+            note.parent.mkdir(exist_ok=True)
+            write_json(note, {"path": str(working_folder)})
 
     def forget_deletions(self) -> None:
         """Call this when the script starts another program. That sees the real files, and may write them anew."""

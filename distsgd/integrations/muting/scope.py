@@ -12,33 +12,35 @@ from pathlib import Path
 from distsgd.core.script_process import paths_outside
 
 SYSTEM = "/dev", "/proc", "/sys", "/run"
-TEMPORARY = "/tmp", "/var/tmp"  # scripts also put their results there, unlike in another $TMPDIR
-OF_LIBRARIES = re.compile(r"(?!tmp_trainer)tmp[a-z0-9_]{8}(\..*)?|torchinductor_.*|ray")  # directly in those
-OWNER_ONLY = 0o700  # the mode of `tempfile.mkdtemp` and of `mktemp -d`
-NO_RESULTS = re.compile(r"\..*cache|__pycache__|wandb")  # folders' names
+TEMPORARY = "/tmp", "/var/tmp"  # and $TMPDIR. Scripts also put their results there
+OWNER_ONLY = stat.S_IFDIR | 0o700  # the mode of `tempfile.mkdtemp` and of `mktemp -d`
+NO_RESULTS = re.compile(r"\..*cache|__pycache__|wandb|torchinductor_.*")  # folders' names
 LIKE_CACHES = re.compile(r"(?i).*cache[s_]*(dir)?|cached.*")  # data_cache is one, but runs/kv_cache has results
 CACHES = "HF_HOME", "TORCH_HOME", "XDG_CACHE_HOME"
 COMPILED = "TRITON_CACHE_DIR", "TORCH_EXTENSIONS_DIR", "TORCHINDUCTOR_CACHE_DIR"
 
 
 class Scope:
-    """The paths that may hold results. The innermost folder with a rule decides."""
+    """The paths that may hold results. The innermost folder with a rule decides.
+
+    What lies directly in a temporary folder is temporary if it was made for its owner only, as by `tempfile`.
+    """
 
     def __init__(self, ours: Iterable[Path]) -> None:
         self.working_folder = Path.cwd()
-        self._temporary = {Path(each).resolve() for each in TEMPORARY}
+        self._temporary = {Path(each).resolve() for each in (*TEMPORARY, tempfile.gettempdir())}
         caches = filter(None, map(os.environ.get, CACHES + COMPILED))
-        free = [*SYSTEM, *TEMPORARY, tempfile.gettempdir(), sys.prefix, *caches]
-        self._rules = {Path("/"): True} | {Path(each).resolve(): False for each in free}
+        free = [*SYSTEM, *(f"{each}/ray" for each in self._temporary), sys.prefix, *caches]
+        self._rules = dict.fromkeys([Path("/"), *self._temporary], True) | {Path(x).resolve(): False for x in free}
         self._rules |= {Path(each): True for each in paths_outside(sys.argv[1:]) if Path(each) not in self._rules}
         self._ours = {each.resolve() for each in ours}
         self._rules |= {self.working_folder: True} | dict.fromkeys(self._ours, False)
         os.umask(umask := os.umask(0o077))
-        self._modes_tell = 0o777 & ~umask != OWNER_ONLY  # otherwise every folder has that mode
+        self._modes_tell = 0o777 & ~umask != 0o700  # otherwise every folder has that mode
 
     def note_temporary(self, path: Path) -> None:
         """Note that `tempfile` makes this file or folder."""
-        if (path := path.resolve()).parent in self._temporary and not OF_LIBRARIES.fullmatch(path.name):
+        if (path := path.resolve()).parent in self._temporary:
             self._rules.setdefault(path, False)
 
     def __contains__(self, path: Path) -> bool:
@@ -46,7 +48,7 @@ class Scope:
         folder, names = self._split(path)
         is_setting = path.is_relative_to(home := Path.home()) and str(path.relative_to(home)).startswith(".")
         is_free = path.suffix == ".lock" or self._has_folder(path, NO_RESULTS)
-        is_users = self._rules[folder] or (folder in self._temporary and not self._is_temporary(folder, names))
+        is_users = self._rules[folder] and not (folder in self._temporary and self._is_temporary(folder, names))
         is_result = is_users and not is_free and not (is_setting and folder == Path("/"))
         return is_result or ("tfevents" in path.name and folder not in self._ours)  # a script may upload them later
 
@@ -64,8 +66,6 @@ class Scope:
 
     def _is_temporary(self, root: Path, names: tuple[str, ...]) -> bool:
         """Another process may have made it."""
-        if not names or OF_LIBRARIES.fullmatch(names[0]):
-            return True
         with suppress(OSError):
-            return self._modes_tell and (root / names[0]).stat().st_mode & ~stat.S_ISGID == stat.S_IFDIR | OWNER_ONLY
+            return not names or (self._modes_tell and (root / names[0]).stat().st_mode & ~stat.S_ISGID == OWNER_ONLY)
         return False

@@ -188,7 +188,9 @@ def _private_files(launcher: Joined) -> PrivateFiles:
     records = [read_json(each) or {} for each in folder.parent.glob("*/record.json") if each.parent != folder]
     working_folder = launcher.working_folder
     is_shared = launcher.rank > 0 and any(each.get("working_folder") == working_folder for each in records)
-    return PrivateFiles(launcher.private, Scope(ours), is_shared)
+    files = PrivateFiles(launcher.private, Scope(ours), is_shared)
+    files.follow_working_folder(Path(working_folder))
+    return files
 
 
 def _has_begun_next(launcher: Joined) -> bool:
