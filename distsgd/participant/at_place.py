@@ -210,7 +210,7 @@ class AtPlace(Participant):
         if self._joined:
             self._joined.note_data(sampler, data)
         if (launcher := joined()) and launcher.batch == SPLIT:
-            require(not self._split, "sampler()", ..., "was called twice", "keep the first one, or use --batch grow")
+            require(not self._split, "sampler()", ..., "was called twice", "keep the first one")
             own = Shape(None, batch_size, per_step, self.processes.count)
             shape = agreed_shape(own, launcher)
             split = self.split(terms_of(shape, own, self.processes.are_sharded), Settings.of(launcher.settings))

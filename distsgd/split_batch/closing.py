@@ -13,7 +13,6 @@ from distsgd.split_batch.attempt import Attempt, total_of
 from distsgd.split_batch.led.messages import Closing
 from distsgd.split_batch.led.orders import Closed, Orders
 from distsgd.split_batch.logs import Logs, of_whole_batches
-from distsgd.split_batch.options import Loss
 from distsgd.split_batch.polling import added_up, inside, poll
 from distsgd.split_batch.rates import Rates
 
@@ -78,7 +77,7 @@ class Closer:
         if self._closed:
             return [Logs(*each) for each in self._closed.closing.logs]
         parts = [*attempt.gathered_logs, *_logs_in(self._take_logs(attempt))]
-        self._logs = of_whole_batches(parts, are_sums=self.dealer.agreed.cutting.logs == Loss.SUM)
+        self._logs = of_whole_batches(parts, self.dealer.agreed.proofs.of_logs)
         return self._logs
 
     def keep_work(self, attempt: Attempt, present: list[int]) -> bool:

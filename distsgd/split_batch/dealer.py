@@ -22,6 +22,7 @@ from distsgd.split_batch.debts import Debts
 from distsgd.split_batch.exactness import Inexact
 from distsgd.split_batch.lockstep import choice
 from distsgd.split_batch.lockstep.swings import Swings
+from distsgd.split_batch.logs import MOST_VALUES
 from distsgd.split_batch.options import Cutting, Loss, StepOptions
 from distsgd.split_batch.quotas import Balance, Deal, Machine, Step
 from distsgd.split_batch.settings import Settings
@@ -51,7 +52,7 @@ class Report(NamedTuple):
     must_be_alone: float = 0.0
     loss_change: float = 0.0  # see `Change`
     answered: float = -1.0  # the step at which it was asked for its last proof
-    answer: Sequence[float] = Cutting()
+    answer: Sequence[float] = Cutting()  # and then the codes of its logged values
 
     @property
     def row(self) -> list[float]:
@@ -139,7 +140,7 @@ class Dealer:
         options.other_modules = ()  # the script may want to free them
         self.mark = 0
         self.loss_change = Change(0)
-        self.answer = -1, Cutting()  # see `Report`
+        self.answer: tuple[int, Cutting, Sequence[int]] = -1, Cutting(), ()  # see `Report`
         self.total = sys.maxsize  # of steps
         self.calls = 1  # of `share` in the last step
         self.chosen_for: set[int] = set()  # the ranks whose links "auto" has measured
@@ -228,7 +229,7 @@ class Dealer:
     @property
     def why_alone(self) -> str:
         why = self.options.why_alone
-        return f"{why}. --set cut=true shares the steps anyway" if why and self.insists else ""
+        return f"{why}. {messages.FORCE.format('shares the steps')}" if why and self.insists else ""
 
     @property
     def repeats_exactly(self) -> bool:
@@ -281,19 +282,20 @@ class Dealer:
         proofs = agreed.proofs
         if (change := int(reports[min(reports)].loss_change)) and not self._is_cutting_final:
             proofs.doubted = [*map(int, agreed.cutting)] if change & Change.WAS_CUT else proofs.doubted
-            self._forget_proof()
+            self.forget_proof()
             if change & Change.RETURNED:
                 self._take_cutting(Cutting(Loss.JOINT))
         if proofs.prover is not None and (report := reports.get(proofs.prover)) and report.answered == proofs.asked_at:
             proofs.note_answer(self.stepper.worker.step)
-            self._take_cutting(Cutting(*map(int, report.answer)))
+            proofs.of_logs = [int(code) for code in report.answer[len(Cutting()) :] if code]
+            self._take_cutting(Cutting(*map(int, report.answer[: len(Cutting())])))
 
     def note_wrong(self, rank: int) -> None:
         """A machine that computes something else has proven nothing."""
         if rank == self.agreed.proofs.last_prover:
-            self._forget_proof()
+            self.forget_proof()
 
-    def _forget_proof(self) -> None:
+    def forget_proof(self) -> None:
         self.agreed.cutting = Cutting()
         self.agreed.is_forced = False
         self.agreed.proofs.prover = None
@@ -319,7 +321,7 @@ class Dealer:
             self._take_cutting(self.options.cutting if self.options.cutting.loss else Cutting(Loss.JOINT))
         elif able:
             if step > proofs.due_at + FIRST_PAUSE:
-                self._forget_proof()
+                self.forget_proof()
             proofs.prover = able[-1]
             proofs.asked_at = step
 
@@ -348,7 +350,8 @@ class Dealer:
         is_new = life != self.life
         state = stepper.inner.lr, self.agreed.inexact, self.batch_norms.are_live, self.mark
         abilities = self.has_probes, speed.has_worked, self.may_be_led
-        findings = bool(self.why_alone), int(self.loss_change), self.answer[0], *self.answer[1]
+        codes = [*self.answer[2], *[0] * MOST_VALUES][: MOST_VALUES * self.options.has_logs]
+        findings = bool(self.why_alone), int(self.loss_change), self.answer[0], *self.answer[1], *codes
         self.mark = 0
         self.loss_change = Change(0)
         self.life = life
@@ -375,8 +378,8 @@ class Dealer:
             agreed.inexact |= int(Inexact.OTHER_LOSS)
         agreed.proofs.doubted = []
         agreed.is_forced = found.loss == Loss.JOINT and bool(self.settings.cut)
-        agreed.cutting = Cutting(Loss.MEAN) if agreed.is_forced else found
-        if self.insists and found.logs == Loss.JOINT:
+        agreed.cutting = found._replace(loss=Loss.MEAN) if agreed.is_forced else found
+        if self.insists and found.logs == Loss.JOINT != found.loss:
             self.announcer.keep_whole(messages.JOINT_LOGS)
         if agreed.cutting.loss == Loss.JOINT:
             self.announcer.keep_whole(messages.NO_PROOF)

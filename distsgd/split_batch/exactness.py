@@ -22,6 +22,7 @@ class Inexact(IntFlag):
     SAME_SAMPLES = 8192
     OTHER_RESULT = 16384
     STEP_AHEAD = 32768
+    AVERAGED_LOGS = 65536
 
     @property
     def texts(self) -> list[str]:
@@ -46,4 +47,5 @@ TEXTS = {
     Inexact.OTHER_LOSS: "one step was cut although its loss had a term that needs the whole batch",
     Inexact.SAME_SAMPLES: "the dataset has given two machines the same samples",
     Inexact.OTHER_RESULT: "an added machine had begun to compute something else, before a check found that",
+    Inexact.AVERAGED_LOGS: "a logged value was averaged over the parts of a batch, although no proof covers it",
 }

@@ -1,46 +1,49 @@
 """Puts together what a framework logs of a step's batches, from the passes of all machines."""
 
+import zlib
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
+
+from distsgd.split_batch.options import Loss
+
+MOST_VALUES = 128  # for which a proof can answer
 
 
 class Logs(NamedTuple):
     """What was logged of the step's batch with this number, or of a part of it. All of it is JSON."""
 
     batch: int
-    weight: float  # of the part in the `values` of its batch
-    values: dict[str, float]  # a proof has shown how they follow from those of the parts
-    counts: dict[str, Any]  # numbers or arrays that are known to add up
+    values: dict[str, Any]  # numbers or arrays
+    samples: int = 0
+    tokens: float = 0.0
+    is_proven: bool = True  # otherwise a value is only a guess, the mean of its parts
 
 
-def of_whole_batches(parts: Iterable[Logs], are_sums: bool) -> list[Logs]:
-    """Return one for each batch, in the script's order.
+def code_of(name: str, way: int) -> int:
+    """Return the number by which a proof answers that this value follows from its parts in this way."""
+    return zlib.crc32(f"{name} {way:d}".encode())
 
-    >>> of_whole_batches([Logs(0, 1, {"a": 4}, {"n": 2}), Logs(0, 3, {"a": 8}, {"n": 3})], are_sums=False)
-    [Logs(batch=0, weight=1.0, values={'a': 7.0}, counts={'n': 5})]
-    """
+
+def of_whole_batches(parts: Iterable[Logs], proven: Collection[int]) -> list[Logs]:
+    """Return one for each batch, in the script's order."""
     by_batch = defaultdict[int, list[Logs]](list)
     for part in parts:
         by_batch[part.batch].append(part)
-    return [Logs(batch, 1.0, _values(own, are_sums), _counts(own)) for batch, own in sorted(by_batch.items())]
+    return [own[0] if len(own) == 1 else _joined(own, proven) for _, own in sorted(by_batch.items())]
 
 
-def _values(parts: Sequence[Logs], are_sums: bool) -> dict[str, float]:
-    """A part without weight may have NaN."""
-    found = {}
+def _joined(parts: Sequence[Logs], proven: Collection[int]) -> Logs:
+    """Zeros need no proof. A part without tokens may have NaN."""
+    whole, is_proven = {}, True
     for name in dict.fromkeys(name for part in parts for name in part.values):
-        pairs = [(part.values[name], part.weight) for part in parts if name in part.values]
-        if are_sums or len(pairs) == 1:
-            found[name] = sum(value for value, _ in pairs)
-        else:
-            values, weights = zip(*([pair for pair in pairs if pair[1]] or [(pairs[0][0], 1)]), strict=True)
-            found[name] = float(np.average(values, weights=weights))
-    return found
-
-
-def _counts(parts: Sequence[Logs]) -> dict[str, Any]:
-    names = dict.fromkeys(name for part in parts for name in part.counts)
-    return {name: np.sum([part.counts[name] for part in parts if name in part.counts], 0).tolist() for name in names}
+        way = next((each for each in Loss if code_of(name, each) in proven), None)
+        own = [part for part in parts if name in part.values]
+        values = np.array([part.values[name] for part in own])
+        weights = np.array([part.tokens if way == Loss.TOKEN_MEAN else part.samples for part in own])
+        is_proven &= len(own) == len(parts) and (way is not None or not values.any())
+        mean = np.average(values[weights > 0], 0, weights[weights > 0]) if weights.any() else values[0]
+        whole[name] = (values.sum(0) if way == Loss.SUM else mean).tolist()
+    return Logs(parts[0].batch, whole, is_proven=is_proven)

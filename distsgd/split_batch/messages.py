@@ -1,6 +1,6 @@
 """What a machine says about its part of a split batch. It is the subject of each sentence."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from distsgd.split_batch.batch_norm import LEAST_SAMPLES
 from distsgd.split_batch.options import Cutting, Loss
@@ -10,7 +10,9 @@ NOTABLE = 0.15  # a smaller change of the quota only shows in `distsgd status`
 SMALL_FOR_BATCH_NORM = f"BatchNorm would see fewer than {LEAST_SAMPLES} samples in a part"
 NO_PROOF = "its parts have not given the gradient of the whole, as with in-batch negatives or unmasked padding"
 JOINT_LOGS = "the values that it logs do not follow from those of a batch's parts"
-SENDS_LESS = "--method auto would send less, but is not exact"
+SENDS_LESS = "A new run with --method auto would send less, but is not exact"
+FORCE = "--set cut=true on all machines {} anyway, but gives up the exact result"
+GROW = "begin a new run with --batch grow, which gives up the exact result"
 SAME_SAMPLES = (
     "gets THE SAME SAMPLES as another machine for other indices, so its dataset probably draws them by itself. "
     "Let it use the index, or the global generators without a fixed seed in worker_init_fn"
@@ -26,7 +28,7 @@ PLACEHOLDERS = ". Its script still gets batches, which train nothing, so ignore 
 JOINS = "finds that one pass must hold samples of several of the script's batches. With its loss, that is NOT EXACT"
 NO_QUOTAS = (
     "CANNOT KEEP THE QUOTAS, because a step cannot be split. So one machine does all the work. "
-    "To deal out whole steps, use --method split_local_sgd"
+    "To deal out whole steps, begin a new run with --method split_local_sgd, which is not exact"
 )
 COARSE_QUOTAS = "CANNOT KEEP THE QUOTAS, because a step has too few parts. So a machine gets no work"
 UNSTABLE = "finds that step_ahead is UNSTABLE at this learning rate: the provisional steps overshoot"
@@ -49,7 +51,7 @@ class Announcer:
         self._said: set[str] = set()
 
     def keep_whole(self, why: str) -> None:
-        self.say_once(f"keeps each batch whole, because {why}. --set cut=true cuts it anyway")
+        self.say_once(f"keeps each batch whole, because {why}. {FORCE.format('cuts it')}")
 
     def announce(self, deal: Deal, cutting: Cutting, has_batch_norm: bool, joins_batches: bool) -> None:
         quota = deal.quotas().get(self.rank, 0.0)
@@ -80,8 +82,12 @@ def partial(names: Sequence[str]) -> str:
     return f"shares its steps, so these values of its script cover only THIS MACHINE'S SAMPLES: {', '.join(names)}"
 
 
-def reads_parts(names: Sequence[str]) -> str:
-    return f"the script reads values that would lack the other machines' samples ({', '.join(names)})"
+def reads_parts(lines: Mapping[str, str], shows_loss: bool) -> str:
+    remedy = "read only the loss that gets backward(), after optimizer.step()" if shows_loss else "do without them"
+    return (
+        f"the script reads values that would lack the other machines' samples ({', '.join(lines)}), "
+        f"in {', '.join(dict.fromkeys(lines.values()))}. To share the steps with the exact result, {remedy}"
+    )
 
 
 def slow_link(spent_s: float, without_s: float, is_auto: bool) -> str:

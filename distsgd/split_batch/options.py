@@ -26,7 +26,7 @@ class Cutting(NamedTuple):
     ignored: int = -100
     skipped: int = 0  # at the start of each sample
     has_class_weights: int = 0  # each label counts with its class's weight
-    logs: int = Loss.UNKNOWN  # how logged values follow from those of the parts. They share the tokens that count
+    logs: int = Loss.UNKNOWN  # JOINT if any logged value is, or else TOKEN_MEAN if any counts by these tokens
 
 
 @dataclass(kw_only=True)
@@ -49,7 +49,7 @@ class StepOptions:
     allows_larger_pass: bool = True  # than this machine's batch size
     why_alone: str = ""  # shared steps would not give the script's own result
     other_modules: Sequence[Any] = ()  # that the script may run beside its model, such as a frozen backbone
-    partial: list[str] = field(default_factory=list)  # the script's values that would lack the others' samples
-    of_loss: list[str] = field(default_factory=list)  # and those that would unless it gets the whole batch's loss
+    partial: dict[str, str] = field(default_factory=dict)  # values that would lack the others' samples, and their lines
+    of_loss: dict[str, str] = field(default_factory=dict)  # and those that would unless it gets the whole batch's loss
     logged: list[str] = field(default_factory=list)  # what its framework logs of each batch
     has_logs: bool = False  # its adapter can log that for whole batches

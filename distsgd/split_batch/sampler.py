@@ -13,18 +13,19 @@ from torch import Tensor
 from distsgd.errors import LoopError, require
 from distsgd.own_loop.data.sampler import SharedSampler
 from distsgd.own_loop.stepper import Stepper
+from distsgd.split_batch.messages import GROW
 from distsgd.split_batch.options import Cutting, Loss, StepOptions
 from distsgd.split_batch.polling import poll
 from distsgd.split_batch.quotas import Batch
 from distsgd.split_batch.shape import Shape
 from distsgd.split_batch.split import Split
 
-NOT_READ = "with a split batch, each step must take its batches from the loader of sampler(); or use --batch grow"
+NOT_READ = f"with a split batch, each step must take its batches from the loader of sampler(); or {GROW}"
 
 
 def terms_of(shape: Shape, own: Shape, is_sharded: bool) -> StepOptions:
     problem = "cannot weight the gradients of FSDP2 in a loop of your own"
-    require(not is_sharded, "--batch", "split", problem, "use --batch grow")
+    require(not is_sharded, "--batch", "split", problem, GROW)
     shapes = [each._replace(batch_size=each.batch_size * each.accumulation, accumulation=1) for each in (shape, own)]
     return StepOptions(
         shape=shapes[0],

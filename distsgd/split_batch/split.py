@@ -28,7 +28,7 @@ from distsgd.split_batch.division import Division
 from distsgd.split_batch.exactness import Inexact
 from distsgd.split_batch.led.orders import Orders
 from distsgd.split_batch.led.results import Results
-from distsgd.split_batch.logs import Logs
+from distsgd.split_batch.logs import Logs, of_whole_batches
 from distsgd.split_batch.opening import Opening
 from distsgd.split_batch.options import Cutting, Loss, StepOptions
 from distsgd.split_batch.polling import added_up, inside, of_first, poll
@@ -210,6 +210,8 @@ class Split:
         if "proofs" not in state["agreed"]:  # 9d4f8c29 has guessed its cutting. Other methods depend on their deals
             self.dealer.agreed.cutting = Cutting() if self.insists else self.cutting
             self.dealer.agreed.proofs.due_at = self._worker.step + FIRST_PAUSE
+        elif self.options.has_logs and "of_logs" not in state["agreed"]["proofs"]:  # b3b8ba42 has proven fewer values
+            self.dealer.forget_proof()
         self._random.load_state_dict(state["random"])
         self._savings.continue_from(state["saved_s"])
         if not self.has_left:
@@ -329,9 +331,9 @@ class Split:
     def note_inexact(self, reason: Inexact = Inexact.UNRECORDED) -> None:
         self.dealer.agreed.inexact |= int(reason)
 
-    def answer(self, cutting: Cutting) -> None:
+    def answer(self, cutting: Cutting, of_logs: Sequence[int] = ()) -> None:
         """Note what the proof has shown."""
-        self.dealer.answer = self.dealer.agreed.proofs.asked_at, cutting
+        self.dealer.answer = self.dealer.agreed.proofs.asked_at, cutting, of_logs
 
     def keep_alone(self, why: str) -> None:
         """Note that shared steps would not give the script's own result."""
@@ -384,7 +386,10 @@ class Split:
 
     def whole_logs(self) -> list[Logs]:
         """Return those of each batch of the complete step."""
-        return self._closer.whole_logs(self._attempt) if self._attempt and self._attempt.gathers_logs else []
+        logs = self._closer.whole_logs(self._attempt) if self._attempt and self._attempt.gathers_logs else []
+        if not (self._loop.is_added or all(each.is_proven for each in logs)):
+            self.note_inexact(Inexact.AVERAGED_LOGS)
+        return logs
 
     def weights(self, work: Work, tokens: Sequence[Sequence[float]] = ()) -> list[float]:
         """Return the factor for each pass's loss. `tokens` counts those of each sample, if `needs_tokens`."""
@@ -450,6 +455,9 @@ class Split:
                 self._closer.loss = attempt.kept_loss + total_of(attempt.losses)
             return True
         present = [] if self.only_follows else self._closer.delivered(attempt)
+        logs = of_whole_batches(attempt.gathered_logs, self.dealer.agreed.proofs.of_logs)
+        if self.insists and not all(each.is_proven for each in logs):  # the script logs what the proof has not seen
+            self.dealer.loss_change |= Change.NEW
         is_void = self._is_cut_unproven and self.leads and self.dealer.repeats_exactly and self._loop.local.size == 1
         return (present == self.deal.ranks and not is_void) or self._ends_without_others(attempt, present)
 
@@ -504,11 +512,11 @@ class Split:
             self._closer.close(attempt, is_empty, self._savings.saved_s)
         if self._is_cut_unproven:
             self.dealer.loss_change |= Change.WAS_CUT
-        if names := [*self.options.partial, *(() if self.show_whole_loss() else self.options.of_loss)]:
-            self.keep_alone(messages.reads_parts(names))
+        shows_loss = self.show_whole_loss()
+        if names := self.options.partial | ({} if shows_loss else self.options.of_loss):
+            self.keep_alone(messages.reads_parts(names, shows_loss))
         if attempt.own_samples != attempt.samples and not self.dealer.why_alone:
-            are_whole = attempt.gathers_logs and not (self.cuts and self.cutting.logs == Loss.JOINT)
-            self._name_partial([*names, *(() if are_whole else self.options.logged)])
+            self._name_partial([*names, *(() if attempt.gathers_logs else self.options.logged)])
         self._worker.quota = attempt.own_samples / attempt.samples
         self._worker.late.tokens = attempt.tokens
         self._random.use_scripts()

@@ -5,6 +5,8 @@ import textwrap
 
 import pytest
 
+from distsgd.integrations.split.partial_values import partial_values_in
+
 SETUP = """
 import argparse, collections, time, torch
 from distsgd.integrations.split.partial_values import partial_values
@@ -165,4 +167,29 @@ CASES = {  # a loop, its partial values, and those that follow from its loss
 @pytest.mark.parametrize(("loop", "own", "of_loss"), CASES.values(), ids=CASES)
 def test_the_batch_is_followed_through_the_loop(tmp_path, loop, own, of_loss):
     (file := tmp_path / "train.py").write_text(SETUP + textwrap.dedent(loop))
-    assert runpy.run_path(str(file))["found"] == [([each.replace("|", " ") for each in own.split()], of_loss.split())]
+    [found] = runpy.run_path(str(file))["found"]
+    assert [[*each] for each in found] == [[each.replace("|", " ") for each in own.split()], of_loss.split()]
+
+
+def test_each_value_comes_with_its_line(tmp_path):
+    (file := tmp_path / "train.py").write_text(text := SETUP + textwrap.dedent(CASES["sums after the step"][0]))
+    [(own, of_loss)] = runpy.run_path(str(file))["found"]
+    for name, place in (own | of_loss).items():
+        assert text.splitlines()[int(place.removeprefix("train.py:")) - 1].split()[:2] == [name, "+="]
+
+
+HOOKS = {  # a line of a hook, and its partial values
+    "self.log('loss', outputs['loss'])": [],
+    "super().on_train_batch_end(outputs, batch, number)": [],
+    "self.log('number', number)": [],
+    "first = next(self.parameters()); self.log('norm', first.norm())": [],
+    "self.accuracy(outputs['logits'])": ["outputs"],
+    "self.seen += len(batch[0])": ["self.seen"],
+}
+
+
+@pytest.mark.parametrize("line", HOOKS)
+def test_a_hook_may_read_only_the_whole_outputs(tmp_path, line):
+    (file := tmp_path / "train.py").write_text(f"def hook(self, outputs, batch, number):\n    {line}")
+    found = partial_values_in(runpy.run_path(str(file))["hook"], [1, 2], ["loss"])
+    assert found == dict.fromkeys(HOOKS[line], "train.py:2")

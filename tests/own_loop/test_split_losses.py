@@ -36,7 +36,7 @@ def proven(model, loss_of, data, collate=default_collate, size=6, is_free=True):
     shape = Shape(None, size, 1, 1)
     answers = []
     split = SimpleNamespace(parameters=[*model.parameters()], is_sharded=False, batch_norms=BatchNorms(model))
-    split.asked_for_proof, split.answer = 0, answers.append
+    split.asked_for_proof, split.answer = 0, lambda cutting, *_: answers.append(cutting)
     split.options = StepOptions(shape=shape, own=shape, is_free=is_free)
     split.weights_and_buffers = [*model.state_dict().values()]
 

@@ -1,19 +1,22 @@
 """Holds back what `training_step` logs of a machine's samples, and logs the values of whole batches instead."""
 
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
 from functools import partial
+from itertools import islice
 from numbers import Real
 from typing import Any, NamedTuple
 
 import torch
 
 from distsgd.integrations.patching import patched
+from distsgd.integrations.split.partial_values import partial_values_in
 from distsgd.integrations.split.passes import Passes
-from distsgd.integrations.split.side_effects import trace_of
+from distsgd.integrations.split.side_effects import traces_of
 
 WATCHED_PASSES = 4  # in which other changes of the module are looked for
 MOST_COUNTS = 1024  # in one state of a metric. They travel in each step
+SIZE, STATE, OUTPUT = "<size>", "<state>", "<output>"  # these begin the names of values that are not logged themselves
 
 
 class Call(NamedTuple):
@@ -25,54 +28,75 @@ class Call(NamedTuple):
 
 
 class TrainingLogs:
-    """Those of one training. The states of torchmetrics that add up belong to them."""
+    """Those of one training. The sums of torchmetrics, and the numbers that `training_step` returns, belong to them."""
 
     def __init__(self, trainer: Any, passes: Passes) -> None:
         self.trainer = trainer
         self.passes = passes
-        self._module = module = trainer.lightning_module
-        self._metrics = {name: each for name, each in module.named_modules() if hasattr(each, "_reductions")}
+        self._module = trainer.lightning_module
+        self._metrics = metrics_of(self._module)
         self._calls: dict[str, Call] = {}  # the last one with each name
+        self._sums: dict[str, dict[str, Any]] = {}  # of each metric, in the last pass that has updated it
+        self._whole: dict[str, Any] = {}  # the values of the last complete batch
         self._passes = 0
+        self._has_read_hooks = False
         passes.options.has_logs = True
         passes.options.logged.append("what training_step logs")
 
-    @contextmanager
-    def around_pass(self) -> Iterator[None]:
+    def take_pass(self, training_step: Callable[[], Any]) -> Any:
+        """While logs are held back, each metric begins the pass at zero, and gets its own state back afterwards."""
         self._passes += 1
-        members = self._members() if self._passes <= WATCHED_PASSES else {}
-        updates = {name: each._update_count for name, each in self._metrics.items()}
-        holds = self.passes.holds_logs
-        states = {name: _copied_state(each) for name, each in self._metrics.items() if holds and _adds_up(each)}
-        with patched(self._module, {"log": partial(self._hold, self._module.log)} if holds else {}):
-            yield
-        updated = [name for name, each in self._metrics.items() if each._update_count != updates[name]]
-        for name in (name for name in updated if name in states):
-            self._take_back(name, states[name], updates[name])
-        kept = [name for name, each in self._members().items() if each != members.get(name)] if members else []
-        for name in [*kept, *(name for name in updated if not _adds_up(self._metrics[name]))]:
-            if f"self.{name}" not in self.passes.options.partial:
-                self.passes.options.partial.append(f"self.{name}")
+        lines = self.passes.options.partial
+        members = traces_of(self._module) if self._passes <= WATCHED_PASSES else None
+        before = {name: _marks(each) for name, each in self._metrics.items()}
+        held = [name for name, each in self._metrics.items() if _has_few_sums(each) and f"self.{name}" not in lines]
+        values: dict[str, Any] = {}
+        changed = []
+        with ExitStack() as patches:
+            if holds := self.passes.holds_logs:
+                values = self.passes.current.values if self.passes.current else values
+                patches.enter_context(patched(self._module, {"log": partial(self._hold, values, self._module.log)}))
+            for name in held * holds:
+                zeros = {key: torch.zeros_like(each) for key, each in states_of(self._metrics[name]).items()}
+                patches.enter_context(patched(self._metrics[name], zeros | before[name]))
+            output = training_step()
+            for name, metric in self._metrics.items():
+                (updates, computed), (earlier, cached) = _marks(metric).values(), before[name].values()
+                is_read = updates < earlier or (computed is not None and computed is not cached)
+                if is_read or (updates > earlier and name not in held):
+                    changed.append(name)
+                if updates > earlier and name in held and holds:
+                    self._sums[name] = sums = states_of(metric)
+                    values[STATE + name] = torch.cat([each.detach().cpu().double().flatten() for each in sums.values()])
+        if members is not None:
+            changed += [name for name, each in traces_of(self._module).items() if each != members.get(name)]
+        lines |= {f"self.{name}": "training_step" for name in changed}
+        outputs = output if isinstance(output, Mapping) else {"loss": output}
+        numbers = [key for key, each in outputs.items() if _is_number(each) and self.passes.shape.accumulation == 1]
+        values |= {f"{OUTPUT}{key}": torch.as_tensor(outputs[key]).detach().reshape(()) for key in numbers}
+        if output is not None and not self._has_read_hooks:
+            self._read_hooks(numbers, are_all=len(numbers) == len(outputs))
+        return output
 
-    def _members(self) -> dict[str, object]:
-        return {name: trace_of([each]) for name, each in vars(self._module).items() if not name.startswith("_")}
+    def _read_hooks(self, numbers: list[str], are_all: bool) -> None:
+        """Hooks get this machine's part of a batch and of its outputs. Only the `numbers` among those are whole."""
+        self._has_read_hooks = True
+        for owner in (self._module, *self.trainer.callbacks):
+            first = 1 if owner is self._module else 3  # the place of the first argument that is about the batch
+            at_end = range(first + are_all, first + 2)
+            for kind in type(owner).__mro__:
+                for hook, places in ("on_train_batch_start", [first]), ("on_train_batch_end", at_end):
+                    self.passes.options.partial |= partial_values_in(vars(kind).get(hook), places, numbers)
 
-    def _hold(self, log: Callable[..., None], name: str, value: Any, *arguments: Any, **options: Any) -> None:
+    def _hold(self, values: Any, log: Callable[..., None], name: str, value: Any, *rest: Any, **options: Any) -> None:
         is_metric = any(value is each for each in self._metrics.values())
-        if not (is_metric or isinstance(value, Real) or (torch.is_tensor(value) and value.numel() == 1)):
-            log(name, value, *arguments, **options)
+        if not (is_metric or _is_number(value)):
+            log(name, value, *rest, **options)
             return
-        if (current := self.passes.current) is not None:
-            current.values[name] = 0.0 if is_metric else torch.as_tensor(value).detach().reshape(())
-            if options.get("batch_size") in (None, current.samples):
-                options.pop("batch_size", None)
-        self._calls[name] = Call(value if is_metric else None, arguments, options)
-
-    def _take_back(self, name: str, before: dict[str, Any], updates: int) -> None:
-        metric = self._metrics[name]
-        if current := self.passes.current:
-            current.counts |= {f"{name}.{key}": getattr(metric, key) - each for key, each in before.items()}
-        vars(metric).update(before, _update_count=updates, _computed=None)
+        values[name] = 0.0 if is_metric else torch.as_tensor(value).detach().reshape(())
+        if (size := options.pop("batch_size", None)) is not None:
+            values[SIZE + name] = size
+        self._calls[name] = Call(value if is_metric else None, rest, options)
 
     def log_whole_batches(self) -> None:
         """Call this once the step is complete. Each process logs the batches that it would have had alone."""
@@ -84,33 +108,62 @@ class TrainingLogs:
             for logs in passes.split.whole_logs():
                 if logs.batch // passes.accumulated != trainer.local_rank % passes.shape.processes:
                     continue
+                self._whole = whole = logs.values
                 for name, metric in self._metrics.items():
-                    if all(f"{name}.{key}" in logs.counts for key in metric._reductions) and metric._reductions:
-                        _add(metric, {key: logs.counts[f"{name}.{key}"] for key in metric._reductions})
-                size = passes.work.sizes[logs.batch] if passes.data.order else None  # a stream is never cut
-                for name, value in logs.values.items():
+                    if STATE + name in whole:
+                        _add(metric, self._sums.get(name) or states_of(metric), whole[STATE + name])
+                samples = passes.work.sizes[logs.batch] if passes.data.order else None  # a stream is never cut
+                trainer.fit_loop.epoch_loop._results.batch_size = samples  # for what the hooks log of this batch
+                for name in (name for name in whole if not name.startswith((SIZE, STATE, OUTPUT))):
                     metric, arguments, options = self._calls.get(name, Call())
-                    logged = value if metric is None else metric
+                    logged = whole[name] if metric is None else metric
+                    size = round(whole[SIZE + name]) if SIZE + name in whole else samples
                     with patched(connector, {"_first_loop_iter": begins_epoch, "_current_fx": None}):
-                        self._module.log(name, logged, *arguments, **{"batch_size": size, **options})
+                        self._module.log(name, logged, *arguments, batch_size=size, **options)
                     begins_epoch = False  # Lightning has now forgotten the last epoch's values
 
-
-def _adds_up(metric: Any) -> bool:
-    states = ((getattr(metric, key), getattr(each, "__name__", "")) for key, each in metric._reductions.items())
-    return all(torch.is_tensor(each) and each.numel() <= MOST_COUNTS and how == "dim_zero_sum" for each, how in states)
-
-
-def _copied_state(metric: Any) -> dict[str, Any]:
-    return {key: getattr(metric, key).detach().clone() for key in metric._reductions}
+    def with_whole_numbers(self, outputs: dict[str, Any]) -> dict[str, Any]:
+        """Return what the hooks get of a batch."""
+        whole, self._whole = self._whole, {}
+        return {key: _like(x, whole[name]) if (name := f"{OUTPUT}{key}") in whole else x for key, x in outputs.items()}
 
 
-def _add(metric: Any, counts: dict[str, Any]) -> None:
+def metrics_of(module: Any) -> dict[str, Any]:
+    return {name: each for name, each in module.named_modules() if hasattr(each, "_reductions")}
+
+
+def states_of(metric: Any) -> dict[str, Any]:
+    return {key: getattr(metric, key) for key in metric._reductions}
+
+
+def _marks(metric: Any) -> dict[str, Any]:
+    return {"_update_count": metric._update_count, "_computed": metric._computed}
+
+
+def _is_number(value: Any) -> bool:
+    return isinstance(value, Real) or (torch.is_tensor(value) and value.numel() == 1)
+
+
+def _has_few_sums(metric: Any) -> bool:
+    """Return whether it has states, and adds each batch to them. Only a proof tells how parts give a batch."""
+    kinds = {getattr(each, "__name__", "") for each in metric._reductions.values()}
+    states = states_of(metric).values()
+    return kinds == {"dim_zero_sum"} and all(torch.is_tensor(each) and each.numel() <= MOST_COUNTS for each in states)
+
+
+def _like(own: Any, value: Any) -> Any:
+    kind = torch.as_tensor(own)
+    found = torch.as_tensor(value, dtype=torch.float64, device="cpu").view_as(kind)
+    found = (found if kind.is_floating_point() else found.round()).to(kind)
+    return found if torch.is_tensor(own) else found.item()
+
+
+def _add(metric: Any, kinds: dict[str, Any], values: list[float]) -> None:
     """Do what a call with the whole batch would have done."""
-    before = {key: getattr(metric, key) for key in counts}
-    added = {key: each.new_tensor(counts[key]) for key, each in before.items()}
+    left = iter(values)
+    added = {key: _like(each, [*islice(left, each.numel())]) for key, each in kinds.items()}
     metric._update_count += 1
     if metric._forward_cache is not None:  # the value of this batch alone
         with patched(metric, added | {"_to_sync": False, "_computed": None}):
             metric._forward_cache = metric.compute()
-    vars(metric).update({key: before[key] + added[key] for key in counts}, _computed=None)
+    vars(metric).update({key: each + added[key] for key, each in states_of(metric).items()}, _computed=None)

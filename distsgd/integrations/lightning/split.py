@@ -17,6 +17,7 @@ from distsgd.integrations.elastic.loader import PLACEHOLDER
 from distsgd.integrations.lightning.logs import TrainingLogs
 from distsgd.integrations.patching import surround
 from distsgd.integrations.split.passes import Passes
+from distsgd.split_batch.messages import GROW
 
 
 def in_steps(settings: Mapping[str, Any]) -> dict[str, object]:
@@ -54,7 +55,7 @@ class SplitFit:
             "a training_step that takes dataloader_iter": "_DataLoaderIterDataFetcher" in kinds,
         }
         for name, is_there in obstacles.items():
-            require_shareable(not is_there, "--batch", "split", f"cannot work with {name}", "use --batch grow")
+            require_shareable(not is_there, "--batch", "split", f"cannot work with {name}", GROW)
         self.passes = passes
         self._logs = TrainingLogs(trainer, passes)
 
@@ -95,15 +96,14 @@ class SplitFit:
 
     def _unless_passed_over(self, run: Callable[..., Any], *arguments: Any) -> Any:
         if self.passes.current is not None:
-            self._output = run(*arguments)
+            self._output = self._logs.with_whole_numbers(run(*arguments))
         elif self._output is None:
             with torch.no_grad():
                 self._output = self._epochs.automatic_optimization._training_step(arguments[-1]).asdict()
         return self._output
 
     def _look_at_loss(self, training_step: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
-        with self._logs.around_pass():
-            output = training_step(*arguments, **options)
+        output = self._logs.take_pass(lambda: training_step(*arguments, **options))
         if isinstance(loss := output.get("loss") if isinstance(output, Mapping) else output, Tensor):
             self.passes.look_at(loss)
         return output

@@ -40,7 +40,7 @@ SIZES = *finding.ACCUMULATION, "batch_size"
 SAMPLE_COUNT = re.compile("tokens|seen|nimg|consumed")
 CANNOT_SPLIT = (
     "draws its batches without a DataLoader, so only the first machine can train as the script alone would",
-    "with --batch grow, each machine adds a batch of its own",
+    "take the batches from a DataLoader to share the steps with the exact result",
 )
 KEEPS_STEPS = (
     "keeps the steps of each epoch, because the script sets its learning rate by hand. So an epoch goes through the "

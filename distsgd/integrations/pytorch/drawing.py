@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 import torch
 from torch.utils._pytree import tree_leaves
 
+from distsgd.core.joined import joined
 from distsgd.integrations.pytorch.loops import Loop, running_loops
 from distsgd.integrations.pytorch.refusals import NO_LOADER, refusal
 from distsgd.integrations.pytorch.stepping import Stepping
@@ -14,6 +15,7 @@ from distsgd.integrations.script_loop.feeds import Position
 from distsgd.own_loop.script import random_states
 from distsgd.own_loop.script.fingerprints import fingerprint
 from distsgd.split_batch.cutting.loss_graph import targets_of
+from distsgd.split_batch.messages import GROW
 
 CHECKED_STEPS = 3
 COMPARED_EVERY = 256  # steps, for machines that are added later
@@ -26,6 +28,7 @@ EQUAL = {
 }
 LEAST_LABELS = 8
 SAME = "has no DataLoader, and does not draw each batch with a global generator. All machines would do THE SAME WORK"
+MAY_GROW = f"finds that the script draws its batches at random. To use more machines without a DataLoader, {GROW}"
 
 
 class Marks(NamedTuple):
@@ -76,7 +79,8 @@ class Drawn:
         self.on_step = on_step
         self._steps = self.loop.batches()
         self._has_begun = False  # a step
-        self._is_in_doubt = not is_vouched and self.loop.participant.rank > 0  # that its batches are random
+        self._is_alone = bool((launcher := joined()) and launcher.wants_own_result)
+        self._is_in_doubt = not is_vouched and (self.loop.participant.rank > 0 or self._is_alone)  # of random batches
         self._is_vouched = is_vouched
         self._checked_steps = 0
         self._marks = Marks([], [], [])  # of a step that the machines compare
@@ -89,7 +93,11 @@ class Drawn:
     def before_forward(self) -> None:
         if self._is_in_doubt and self._generators is not None and not self.loop.participant.shows_average:
             self._is_in_doubt = self._read_generators() == self._generators
-            if self._is_in_doubt and self._checked_steps >= CHECKED_STEPS:
+            if self._is_alone and not self._is_in_doubt:
+                self.loop.participant.say(MAY_GROW)
+            elif self._is_alone:
+                self._is_in_doubt = self._checked_steps < CHECKED_STEPS
+            elif self._is_in_doubt and self._checked_steps >= CHECKED_STEPS:
                 raise refusal(SAME, USE_LOADER, NO_LOADER)
         self._generators = None
         self._begin_step()

@@ -101,7 +101,7 @@ class FromLoader:
         if passes := self.stepping.passes:
             passes.options.may_repeat = False
             passes.options.reads_ahead = True
-            passes.split.keep_alone("the script reads one batch ahead")
+            passes.split.keep_alone("the script reads one batch ahead. Without that, shared steps are exact")
             if not passes.split.insists:
                 self.loop.participant.say(AHEAD)
 

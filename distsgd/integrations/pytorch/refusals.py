@@ -10,7 +10,7 @@ WRAP = """add these lines, as docs/own-loop.md explains:
     optimizer.finish()"""
 NAME_LOADER = "name the training loader's variable with --set loader=NAME"
 NAME_MODEL = "name its variable with --set model=NAME"
-NO_LOADER = "if each machine draws other batches although each has rank 0, pass --set loader=none"
+NO_LOADER = "if each machine draws other batches as rank 0, begin a new run with --batch grow --set loader=none"
 TOGETHER = "step all optimizers right after each other, as for one model. distsgd cannot train a GAN"
 
 

@@ -15,6 +15,7 @@ from distsgd.integrations.pytorch.refusals import NAME_LOADER, NO_LOADER, TOGETH
 from distsgd.integrations.script_loop.loop import ScriptLoop
 from distsgd.integrations.split.passes import Passes
 from distsgd.participant.plan import Scaling
+from distsgd.split_batch.messages import GROW
 
 NO_BATCH = "takes a step without a new batch from the loader that distsgd divides, or without loss.backward()"
 
@@ -75,7 +76,7 @@ class Stepping:
                 backward(loss)
                 return
             if loss.numel() != 1:
-                raise refusal("calls backward() on a tensor that is not a loss", "use --batch grow")
+                raise refusal("calls backward() on a tensor that is not a loss", GROW)
             self.passes.find_partial_values()
             self.passes.backward(backward, loss, unscaled)
 

@@ -15,6 +15,7 @@ from distsgd.integrations.elastic.sources import parts_of
 from distsgd.own_loop.script import random_states
 from distsgd.participant.participant import Participant
 from distsgd.split_batch.exactness import Inexact
+from distsgd.split_batch.messages import GROW
 from distsgd.split_batch.quotas import Batch
 from distsgd.split_batch.shape import Shape
 from distsgd.split_batch.split import Split
@@ -207,9 +208,7 @@ def _whole_numbers(batch: Any) -> Batch:
     try:
         return [*map(operator.index, batch)]
     except TypeError:
-        raise UnshareableError(
-            "--batch", "split", "needs a sampler that yields whole numbers", "use --batch grow"
-        ) from None
+        raise UnshareableError("--batch", "split", "needs a sampler that yields whole numbers", GROW) from None
 
 
 def _regrouped(batches: list[Batch], shape: Shape) -> list[Batch]:

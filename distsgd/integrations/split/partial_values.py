@@ -6,9 +6,10 @@ It follows the batch through the statements of the training loop, and into the s
 import ast
 import inspect
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from contextlib import suppress
 from enum import IntEnum
+from pathlib import Path
 from types import FrameType, FunctionType
 from typing import Any
 
@@ -20,6 +21,7 @@ FAILS = re.compile(r"raise\b|(sys\.)?exit\([^0)]")
 SETTINGS = re.compile(r"args|opts?|config|cfg|[A-Z_]{2,}")
 COUNTS = {"range", "trange", "count"}
 COLLECTS = {"append", "extend", "update"}
+READS = ast.Name, ast.Attribute, ast.Subscript
 MOST_CALLS = 3  # inside each other
 
 
@@ -31,36 +33,49 @@ class Cover(IntEnum):
     OWN = 2
 
 
-def partial_values(samples: int) -> tuple[list[str], list[str]]:
+def partial_values(samples: int) -> tuple[dict[str, str], dict[str, str]]:
     """Call this inside `backward`. Return the values that stay partial, and those that only follow from the loss."""
     flow = _Flow(samples)
     for frame in script_frames():
         blocks = blocks_around(frame.f_code.co_filename, frame.f_lineno)
         if blocks and not flow.follow(blocks, frame):
             break
-    own, of_loss = ([name for name, cover in flow.named.items() if cover is each] for each in (Cover.OWN, Cover.LOSS))
-    return own, of_loss
+    return flow.lines_of(Cover.OWN), flow.lines_of(Cover.LOSS)
+
+
+def partial_values_in(function: Any, arguments: Container[int], whole: Sequence[str]) -> dict[str, str]:
+    """Return those of a hook whose `arguments` at these places are partial, except for their `whole` entries."""
+    flow = _Flow(0, depth=1)
+    if type(function := inspect.unwrap(function)) is FunctionType:
+        names = function.__code__.co_varnames[: function.__code__.co_argcount]
+        covers = {name: Cover.OWN for place, name in enumerate(names) if place in arguments}
+        flow.follow_call(function, {}, covers | {f"{name}[{key!r}]": Cover.ALL for name in covers for key in whole})
+    return flow.lines_of(Cover.OWN)
 
 
 class _Flow:
     """What is known of a function's variables, at one statement after the other."""
 
     def __init__(self, samples: int, depth: int = 0) -> None:
-        self.samples = samples  # of the running pass
+        self.samples = samples  # of the running pass, or 0 in a hook
         self._depth = depth  # of a function that the loop calls. Its early return skips no batch
         self._values: dict[str, Any] = {}  # of the function's variables, now
-        self.named: dict[str, Cover] = {}
+        self.named: dict[str, tuple[Cover, str]] = {}  # each with its file and line
+        self._file = self._place = ""
         self._covers: dict[str, Cover] = {}
         self._is_new: dict[str, bool] = {}  # whether a variable was last given a literal list or dictionary
         self._loss: str | None = None  # the variable whose backward pass has run
         self._returned: Cover | None = None  # by the function that the running line calls
         self._line = 0
 
+    def lines_of(self, wanted: Cover) -> dict[str, str]:
+        return {name: place for name, (cover, place) in self.named.items() if cover is wanted}
+
     def follow(self, blocks: Sequence[ast.AST], frame: FrameType) -> bool:
         """Return whether the training loop lies further out."""
         block = blocks[0]
         is_function = isinstance(block, ast.FunctionDef)
-        self._line = frame.f_lineno
+        self._file, self._line = frame.f_code.co_filename, frame.f_lineno
         self._loss = None
         self._covers = {}
         self._values = frame.f_globals | variables([frame])
@@ -92,6 +107,7 @@ class _Flow:
         return Cover.ALL if is_counted else Cover.OWN
 
     def _take(self, statement: ast.stmt, is_conditional: bool) -> None:
+        self._place = f"{Path(self._file).name}:{statement.lineno}"
         if isinstance(statement, ast.For | ast.If):
             self._take_head(statement)
             return
@@ -152,7 +168,7 @@ class _Flow:
             self._name(called, max(map(self._cover, arguments), default=Cover.ALL))
         elif called in COLLECTS and owner and self._is_new.get(name := ast.unparse(owner)):
             self._covers[name] = max(map(self._cover, [owner, *arguments]))
-        elif is_statement and not (owner and self._cover(owner)):
+        elif is_statement and not (owner and self._cover(owner)) and not called.startswith("on_train_batch"):
             for name, cover in (pair for each in arguments for pair in self._mentioned(each)):
                 self._name(name, cover)
         else:
@@ -167,20 +183,20 @@ class _Flow:
         if type(function) is not FunctionType or self._depth >= MOST_CALLS:
             return
         code = inspect.unwrap(function).__code__
-        if "-packages" in code.co_filename or not (node := function_at(code.co_filename, code.co_firstlineno)):
-            return
-        names = [each.arg for each in (*node.args.posonlyargs, *node.args.args)]
+        names = code.co_varnames[: code.co_argcount]
         is_method = bool(members and names) and not inspect.ismodule(owner)
         given = dict(zip(names[is_method:], call.args, strict=False)) | {x.arg or "": x.value for x in call.keywords}
-        if covers := {name: cover for name, each in given.items() if (cover := self._cover(each))}:
+        covers = {name: cover for name, each in given.items() if (cover := self._cover(each))}
+        if covers and "-packages" not in code.co_filename:
             inner = _Flow(self.samples, self._depth + 1)
             inner.named = self.named
-            inner.follow_call(node, function.__globals__ | dict.fromkeys(names[:is_method], owner), covers)
+            inner.follow_call(function, dict.fromkeys(names[:is_method], owner), covers)
 
-    def follow_call(self, function: ast.FunctionDef, values: dict[str, Any], covers: dict[str, Cover]) -> None:
-        self._values = values
-        self._covers = covers
-        for statement, is_conditional in _in_order(function.body, values):
+    def follow_call(self, function: FunctionType, values: dict[str, Any], covers: dict[str, Cover]) -> None:
+        code = inspect.unwrap(function).__code__
+        self._file, self._values, self._covers = code.co_filename, function.__globals__ | values, covers
+        body = getattr(function_at(code.co_filename, code.co_firstlineno), "body", [])
+        for statement, is_conditional in _in_order(body, self._values):
             self._take(statement, is_conditional)
 
     def _note_loss(self, loss: ast.expr | None) -> None:
@@ -195,17 +211,18 @@ class _Flow:
         self._covers = dict.fromkeys(_names_in(target), cover) | self._covers
 
     def _name(self, name: str, cover: Cover) -> None:
-        if cover:
-            self.named[name] = max(cover, self.named.get(name, cover))
+        if cover > self.named.get(name, [Cover.ALL])[0]:
+            self.named[name] = cover, self._place
 
     def _cover(self, value: ast.AST) -> Cover:
         takes_batch = any(isinstance(each, ast.Call) and _called(each) == "next" for each in ast.walk(value))
-        return Cover.OWN if takes_batch else max((cover for _, cover in self._mentioned(value)), default=Cover.ALL)
+        covers = (cover for _, cover in self._mentioned(value))
+        return Cover.OWN if takes_batch and self.samples else max(covers, default=Cover.ALL)
 
     def _mentioned(self, value: ast.AST) -> Iterator[tuple[str, Cover]]:
         if isinstance(value, ast.Call) and _called(value) == "len" and value.args and self._cover(value.args[0]):
             yield ast.unparse(value), Cover.OWN
-        elif isinstance(value, ast.Name | ast.Attribute) and (name := ast.unparse(value)) in self._covers:
+        elif isinstance(value, READS) and (name := ast.unparse(value)) in self._covers:
             yield name, self._covers[name]
         else:
             covers = self._covers

@@ -29,6 +29,7 @@ from distsgd.split_batch.cutting.activations import release
 from distsgd.split_batch.cutting.loss_graph import class_weights_of, form_of, unseen_terms
 from distsgd.split_batch.exactness import Inexact
 from distsgd.split_batch.logs import Logs
+from distsgd.split_batch.messages import GROW
 from distsgd.split_batch.options import Cutting, Loss, StepOptions
 from distsgd.split_batch.quotas import Batch
 from distsgd.split_batch.settings import Settings
@@ -44,7 +45,7 @@ SKIPS = "has skipped its part of a batch. The step is still taken, so the result
 REGROUPS = "skips batches before accumulate(), so that later ones take their place", "filter the dataset instead"
 GATHERS = (
     "cannot weight the losses of a script that takes several batches before it computes them",
-    "take each batch just before its backward pass, or use --batch grow",
+    f"take each batch just before its backward pass; or {GROW}",
 )
 
 
@@ -60,8 +61,7 @@ class Pass:
     has_backward: bool = False
     loss: Tensor | None = None  # the script's own, until its backward pass
     labels: Tensor | None = None  # if its logged values count by tokens
-    values: dict[str, Any] = field(default_factory=dict)  # see `Logs` for these two
-    counts: dict[str, Any] = field(default_factory=dict)
+    values: dict[str, Any] = field(default_factory=dict)  # that it has logged
 
 
 class Passes:
@@ -374,10 +374,9 @@ class Passes:
         return False
 
     def _logs_of(self, taken: Pass) -> Logs:
-        weight: float = taken.samples
-        if taken.labels is not None:
-            weight = sum(losses.counted(taken.labels, self._cutting, taken.samples, self._class_weights))
-        return Logs(self.work.parts[taken.number][0].batch, weight, taken.values, taken.counts)
+        labels, samples = taken.labels, taken.samples
+        tokens = 0 if labels is None else sum(losses.counted(labels, self._cutting, samples, self._class_weights))
+        return Logs(self.work.parts[taken.number][0].batch, taken.values, samples, tokens)
 
 
 def _is_known(batches: list[Batch] | None) -> bool:

@@ -45,7 +45,7 @@ class Proof:
         self._marker = folder / HAS_FAILED
         self._rows: list[range] = []
         self._measured: list[Measured] = []
-        self._logged: list[dict[str, float]] = []  # in each of these passes
+        self._logged: list[dict[str, Any]] = []  # in each of these passes
         self._failures = 0
         self._weights: list[Tensor] = []  # at which the whole was computed
         self._draws: list[Draw] = []
@@ -110,14 +110,12 @@ class Proof:
         with self._running, sampling(loss, split.parameters, discards=True) as gradients:
             backward(float(not split.is_sharded))
         self._running = None
-        self._logged[len(self._measured) :] = [{name: float(each) for name, each in logged.items()}]
+        self._logged[len(self._measured) :] = [{name: torch.as_tensor(x).tolist() for name, x in logged.items()}]
         self._measured.append(measured := Measured(float(loss.detach()), gradients))
         if not (math.isfinite(measured.loss) and all(each.isfinite().all() for each in gradients)):
             self._fail()
         elif len(self._measured) == len(self._rows):
-            found = self._compare(*self._measured)
-            is_joint = found.loss == Loss.JOINT
-            split.answer(found if is_joint else losses.with_logs(found, self._ways, self._logged, self._is_coarse))
+            split.answer(*losses.with_logs(self._compare(*self._measured), self._ways, self._logged, self._is_coarse))
 
     def _compare(self, whole: Measured, *parts: Measured) -> Cutting:
         """A sharded model shows no gradients. Its loss alone must then be exact, or clearly a sum."""

@@ -14,12 +14,18 @@ PLAIN = bool, int, float, str, type(None)
 DEPTH = 3  # of containers and objects inside each other
 MOST_ITEMS = 256  # of each container. Its length always counts
 SENT_ALONG = {"_metrics"}  # TRL's
+OF_FRAMEWORKS = {*vars(nn.Module()), "_trainer", "_current_fx_name", "_metric_attributes"}
 
 
 def trace_of(owner: object) -> object:
     """Return something that stays equal while this object does. Modules inside it are left out."""
     members = owner if isinstance(owner, list) else [each for key, each in vars(owner).items() if key not in SENT_ALONG]
     return [_trace(each, DEPTH) for each in members]
+
+
+def traces_of(owner: object) -> dict[str, object]:
+    """Return one for each attribute that the script has given to a module or a callback."""
+    return {name: _trace(each, DEPTH) for name, each in vars(owner).items() if name not in OF_FRAMEWORKS}
 
 
 def _trace(value: object, depth: int) -> object:

@@ -28,7 +28,7 @@ class SplitTrainer:
         passes.options.grain *= max(1, trainer.args.n_gpu)  # Trainer assumes that DataParallel fills all its GPUs
         passes.options.needs_multiples = trainer.args.n_gpu > 1
         if getattr(trainer.args, "include_num_input_tokens_seen", False) not in (False, "no"):
-            passes.options.partial.append("num_input_tokens_seen")
+            passes.options.partial["num_input_tokens_seen"] = "its TrainingArguments"
         passes.scale = 1.0
 
     def time_passes(self) -> None:

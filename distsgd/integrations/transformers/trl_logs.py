@@ -37,8 +37,8 @@ class TrlLogs:
     def note(self) -> None:
         """Give the pass what it has logged so far. Each process has counted the tokens of its whole machine."""
         if self._held is not None and (current := self.passes.current):
-            current.values |= {name: sum(each) / len(each) for name, each in self._held.items() if name != TOKENS}
-            current.counts[TOKENS] = self.trainer._total_train_tokens / self.trainer.args.world_size
+            current.values |= {name: sum(each) / len(each) for name, each in self._held.items()}
+            current.values[TOKENS] = self.trainer._total_train_tokens / self.trainer.args.world_size
 
     def log_whole_batches(self) -> None:
         """Call this once the step is complete."""
@@ -46,5 +46,5 @@ class TrlLogs:
         for logs in self.passes.split.whole_logs():
             for name, value in logs.values.items():
                 trainer._metrics["train"][name].append(value)
-            trainer._total_train_tokens += round(logs.counts[TOKENS])
+            trainer._total_train_tokens += round(logs.values[TOKENS])
             trainer._metrics["train"][TOKENS] = [trainer._total_train_tokens]

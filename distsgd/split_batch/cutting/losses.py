@@ -4,9 +4,11 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+import numpy as np
 import torch
 from torch import Tensor
 
+from distsgd.split_batch.logs import MOST_VALUES, code_of
 from distsgd.split_batch.options import Cutting, Loss
 
 IGNORED = -100  # torch's default for a label that does not count
@@ -80,32 +82,33 @@ def _ways_to_count(batch: Any, ignored: int, class_weights: Tensor | None) -> It
 
 
 def fitting(
-    ways: Mapping[Cutting, list[float]], whole: float, parts: Sequence[float], is_coarse: bool
+    ways: Mapping[Cutting, list[float]], whole: Any, parts: Sequence[Any], is_coarse: bool
 ) -> dict[Cutting, list[float]]:
-    """Keep the ways that give the loss of the whole. Their order stays."""
-    tolerance = (COARSE_ROUNDING if is_coarse else ROUNDING) * max(map(abs, (whole, *parts)))
+    """Keep the ways that give the number or array of the whole. Their order stays."""
+    tolerance = COARSE_ROUNDING if is_coarse else ROUNDING
     return {way: weights for way, weights in ways.items() if _error(weights, whole, parts) <= tolerance}
 
 
 def with_logs(
-    cutting: Cutting, ways: Mapping[Cutting, list[float]], logged: Sequence[Mapping[str, float]], is_coarse: bool
-) -> Cutting:
-    """Add the way that best gives all values which were `logged` of the whole, from those of its parts."""
+    cutting: Cutting, ways: Mapping[Cutting, list[float]], logged: Sequence[Mapping[str, Any]], is_coarse: bool
+) -> tuple[Cutting, list[int]]:
+    """Find the way of each value that was `logged` of the whole and its parts, and return its code. Zeros fit any."""
     whole, *parts = logged
-    if not whole:
-        return cutting
-    ways = {
-        way: each for way, each in ways.items() if way == cutting or not way.loss == cutting.loss == Loss.TOKEN_MEAN
-    }
-    errors = dict.fromkeys(ways, 0.0)
-    for name, value in whole.items():
+    proven = []
+    names = [name for name in whole if any(np.any(each.get(name)) for each in logged)]
+    for name in names:
         values = [each.get(name, math.nan) for each in parts]
-        ways = fitting(ways, value, values, is_coarse)
-        for way, weights in ways.items():
-            errors[way] += _error(weights, value, values) / (abs(value) or 1)
-    best = min(ways, key=errors.__getitem__, default=Cutting(Loss.JOINT))
-    return (best if best.loss == Loss.TOKEN_MEAN else cutting)._replace(loss=cutting.loss, logs=best.loss)
+        has_tokens = Loss.TOKEN_MEAN in (cutting.loss, cutting.logs)
+        own = cutting._replace(loss=Loss.TOKEN_MEAN, logs=Loss.UNKNOWN)
+        usable = {way: each for way, each in ways.items() if way == own or way.loss != own.loss or not has_tokens}
+        if found := fitting(usable, whole[name], values, is_coarse):
+            best = min(found, key=lambda way: round(_error(ways[way], whole[name], values), 5))
+            proven.append(code_of(name, best.loss))
+            cutting = best._replace(loss=cutting.loss, logs=best.loss) if best.loss == own.loss else cutting
+    return cutting._replace(logs=Loss.JOINT) if len(names) > len(proven[:MOST_VALUES]) else cutting, proven
 
 
-def _error(weights: Sequence[float], whole: float, parts: Sequence[float]) -> float:
-    return abs(whole - sum(weight * each for weight, each in zip(weights, parts, strict=True) if weight))
+def _error(weights: Sequence[float], whole: Any, parts: Sequence[Any]) -> float:
+    """It is relative to the largest of them."""
+    joined = sum(weight * np.asarray(each) for weight, each in zip(weights, parts, strict=True) if weight)
+    return float(np.abs(whole - joined).sum()) / (max(float(np.abs(each).sum()) for each in (whole, *parts)) or 1)

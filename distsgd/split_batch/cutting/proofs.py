@@ -23,6 +23,7 @@ class Proofs:
     asked_at: int = -1  # the step
     due_at: int = 0
     last_prover: int | None = None
+    of_logs: list[int] = field(default_factory=list)  # the codes of what the last one has shown of logged values
     doubted: list[int] = field(default_factory=list)  # the `Cutting` of a step whose loss had another form
 
     def note_answer(self, step: int) -> None:
