@@ -30,7 +30,8 @@ def test_cut_batches_in_led_steps(machines, adapter):
         machines.until_batches(first, 4)
         second.signal_command(signal.SIGCONT)
 
-    with_same_logs(machines, command(adapter, logs=True, batch=12, accumulation=1, epochs=8), trouble=freeze)
+    words = command(adapter, logs=True, hooks=True, batch=12, accumulation=1, epochs=8)
+    with_same_logs(machines, words, trouble=freeze)
 
 
 @pytest.mark.parametrize("adapter", ["trl", "lightning"])
@@ -40,8 +41,41 @@ def test_accumulated_batches_in_lockstep(machines, adapter):
 
 
 @pytest.mark.parametrize(
-    ("option", "why"), [("logs_largest", "the values that it logs do not follow"), ("keeps_losses", "(self.seen)")]
+    ("option", "why"),
+    [
+        ("logs_largest", "the values that it logs do not follow"),
+        ("keeps_losses", "(self.seen)"),
+        ("computes", "(self.accuracy)"),
+    ],
 )
 def test_other_values_keep_the_batch_whole(machines, option, why):
     words = command("lightning", logs=True, batch=12, accumulation=1, epochs=5, **{option: True})
     assert why in with_same_logs(machines, words).output, machines.outputs
+
+
+def test_a_step_is_repeated_if_it_logs_what_the_proof_has_not_seen(machines):
+    words = command("lightning", logs=True, logs_seldom=True, batch=12, accumulation=1, epochs=6)
+    output = with_same_logs(machines, words).output
+    assert "cuts the batches" in output
+    assert "not exact" not in output.lower()
+
+
+def test_a_hook_that_reads_the_loss_of_accumulated_batches_keeps_the_first_machine_alone(machines):
+    first = with_same_logs(machines, command("lightning", logs=True, hooks=True))
+    assert "(outputs), in sentences_lightning.py:" in first.output
+
+
+@pytest.mark.parametrize("adapter", ["trl", "lightning"])
+def test_continuing_keeps_the_running_sums(machines, adapter):
+    words = command(adapter, logs=True, hooks=True, logging_steps=5, batch=4, accumulation=1, epochs=3)
+    (alone := machines.add()).start(*words)
+    with machines.slowly():
+        first = machines.join(words, *EXACT)
+        machines.until_batches(first, 19)
+        machines.stop_at_once(first)
+        machines.ends(first)
+    assert not (first.folder / "logs.pt").exists()
+    machines.join(words, *EXACT, on=first)
+    assert machines.ends(alone, first) == [0, 0], machines.outputs
+    found, expected = (torch.load(each.folder / "logs.pt") for each in (first, alone))
+    torch.testing.assert_close(found, expected[-len(found) :], rtol=0, atol=2e-4)

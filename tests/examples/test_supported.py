@@ -21,8 +21,9 @@ OPTIONAL += " _get_iterator _next_data _num_yielded _reset _shutdown_workers"  #
 OPTIONAL += " _n_gpu"  # it is only set, and then restored
 OPTIONAL += " _save_distributed_checkpoint"  # only Lightning's ModelParallelStrategy has it
 OPTIONAL += " _initialized"  # only some of Trainer's callbacks have it
-OPTIONAL += " _total_loss_scalar _globalstep_last_logged"  # Trainer sets them when it begins to train
-OPTIONAL += " _current_fx_name _metric_attributes _forward_hooks"  # they are only left out, or looked for
+OPTIONAL += " _total_loss_scalar _globalstep_last_logged _initial_global_step"  # Trainer sets them as it begins
+OPTIONAL += " _current_fx_name _metric_attributes _forward_hooks _trainer"  # they are only left out, or looked for
+OPTIONAL += " _callback_metrics _logged_metrics"  # likewise
 OPTIONAL += " _reductions _update_count _computed _forward_cache _to_sync"  # those of torchmetrics
 PYTHONS = "_getframe _current_frames _fields _replace _inst"
 

@@ -12,13 +12,25 @@ class Module(lightning.LightningModule):
         super().__init__()
         self.net = sentences.Net()
         self.accuracy = torchmetrics.Accuracy("multiclass", num_classes=16)
+        self.mean = torchmetrics.MeanMetric()
+        self.best = torchmetrics.MinMetric()
         self.seen = []
+        self._ends = []
 
     def training_step(self, batch, _):
         loss = self.net(**batch)["loss"]
         self.log("loss", loss, on_epoch=True)
         self.accuracy(self.net.layers(batch["input_ids"][:, 0]).detach(), batch["input_ids"][:, 1])
         self.log("accuracy", self.accuracy, on_epoch=True)
+        if sentences.OPTIONS.get("logs"):
+            self.mean(loss)
+            self.log("mean", self.mean, on_epoch=True)
+            self.log("samples", float(len(batch["labels"])), on_epoch=True, reduce_fx="sum")
+            self.log("by_tokens", loss, on_epoch=True, batch_size=int(batch["labels"].ge(0).sum()))
+        if sentences.OPTIONS.get("logs_seldom") and self.global_step % 9 == 8:
+            self.log("seldom", float(len(batch["labels"])))
+        if sentences.OPTIONS.get("computes"):
+            self.log("so_far", self.accuracy.compute())
         if sentences.OPTIONS.get("logs_largest"):
             self.log("largest", batch["input_ids"].sum(1).max().float())
         if sentences.OPTIONS.get("keeps_losses"):
@@ -38,12 +50,24 @@ class Module(lightning.LightningModule):
         return [optimizer], [{"scheduler": schedule, "interval": "step"}]
 
 
+class WithHooks(Module):
+    def on_train_batch_end(self, outputs, *_):
+        self.log("hook", outputs["loss"], on_epoch=True)
+        self._ends.append(outputs["loss"])
+
+    def on_train_epoch_end(self):
+        self.best(torch.stack(self._ends).mean() + self.current_epoch)
+        self.log("best", self.best.compute())
+        self.log("spread", torch.stack(self._ends).std())
+        self._ends.clear()
+
+
 class Logger(lightning.pytorch.loggers.logger.DummyLogger):
     def log_metrics(self, metrics, step):
         logs.append(metrics)
 
 
-module = Module()
+module = WithHooks() if sentences.OPTIONS.get("hooks") else Module()
 logs = []
 scaler = torch.GradScaler("cpu", 2.0**50, backoff_factor=2.0**-20)  # two steps overflow
 trainer = lightning.Trainer(

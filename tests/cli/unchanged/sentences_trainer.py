@@ -16,7 +16,7 @@ settings = {
     "use_cpu": True,
     "report_to": [],
     "save_steps": 10,
-    "logging_steps": 1,
+    "logging_steps": OPTIONS.get("logging_steps", 1),
     "disable_tqdm": True,
 }
 sizes = {"hidden_size": 8, "intermediate_size": 8, "num_hidden_layers": 1, "num_attention_heads": 1}
@@ -56,4 +56,6 @@ trainer.train()
 sentences.save_result(model, step=trainer.state.global_step, last_loss=trainer.state.log_history[-2]["loss"])
 if OPTIONS.get("logs"):
     names = "loss", "entropy", "mean_token_accuracy", "num_tokens"
-    torch.save([{name: float(each[name]) for name in names} for each in trainer.state.log_history[:-1]], "logs.pt")
+    *logs, last = trainer.state.log_history
+    logs = [{name: float(each[name]) for name in names} for each in logs]
+    torch.save([*logs, {"train_loss": last["train_loss"]}], "logs.pt")
