@@ -68,6 +68,10 @@ HELPED = {
 }
 ALONE = {  # with the words that say why
     "a count": ({"step": "optimizer.step(); log.append(len(x))"}, "would lack the other machines' samples (len(x))"),
+    "a loss before the step": (
+        {"step": "log.append(loss.item()); optimizer.step()"},
+        "(loss), in train.py:30. To share the steps with the exact result, read only the loss",
+    ),
     "a count in a function": (
         {
             "before": "hits = {0: 0}\ndef score(z, y):\n hits[0] += y.sum()\n return cross_entropy(z, y)",
@@ -150,10 +154,12 @@ def test_the_first_machine_trains_alone_and_says_why(machines, parts, why):
     assert why in pair(machines, parts).output, machines.outputs
 
 
-def test_a_script_without_a_loader_trains_alone(machines):
-    before = "def drawn():\n    for _ in range(8): yield data[torch.randint(96, (12,))]"
+@pytest.mark.parametrize(("samples", "may_grow"), [("torch.randint(96, (12,))", True), ("torch.arange(12) + n", False)])
+def test_a_script_without_a_loader_trains_alone(machines, samples, may_grow):
+    before = f"def drawn():\n    for n in range(8): yield data[{samples}]"
     first = pair(machines, {"before": before, "in_epoch": "loader = drawn()"})
-    assert "--batch grow" in first.output
+    assert "take the batches from a DataLoader" in first.output
+    assert ("--batch grow" in first.output) == may_grow
     assert machines.all[-1].process.returncode == 2
 
 
