@@ -178,8 +178,9 @@ class Engine:
         self.held.append(task)
 
     def release(self) -> None:
-        held, self.held = self.held, []
-        for task in held:
+        """Resume the held tasks in the order of their start, as a loaded run does. It decides who gets which batch."""
+        held, self.held = {*self.held}, []
+        for task in [each for each in self.tasks if each in held]:
             task.resume()
 
     def end(self, task: Task) -> None:
