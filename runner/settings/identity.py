@@ -293,6 +293,8 @@ def settings_told(config: Settings) -> list[str]:
     seconds = None if GRADIENT_TIME in config.typed else changed.get(GRADIENT_TIME)
     if seconds and seconds in ("auto", default_gradient_s(config)):
         hidden.add(GRADIENT_TIME)  # it follows from the batch size
+    if changed.get("cost.compress_on") == "gpu" and "cost.compress_on" not in config.typed:
+        hidden.add("cost.compress_on")  # it follows from the cost's name
     hidden.add("tuning.key")
     for tuned in _chosen_by_search(config):
         if tuned in RATES:

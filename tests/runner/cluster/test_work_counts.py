@@ -86,6 +86,11 @@ def test_compressing_on_a_gpu_takes_time():
     assert seconds() == seconds("cost.compress_on=gpu") > seconds("cost.compress_on=null")
 
 
+def test_that_is_no_setting_which_keeps_a_compressed_run_from_its_baseline():
+    words = *TIMING, "cost=resnet50_v100_fp32"
+    assert settings(configure(*words, "compression=top_k")) == settings(configure(*words))
+
+
 def test_emulated_hosts_take_such_a_cost_and_compress_for_real():
     def resolved(*words):
         [(composed, _)] = compose(Request.of(["launcher=emulated", "cost=resnet50_v100_fp32", *words]))
