@@ -18,6 +18,7 @@ import torch
 from distsgd.algorithms.compression.encoding import Compression, Encoding
 from distsgd.algorithms.compression.sparsification import RandomK
 from distsgd.algorithms.decoupled_momentum import DeMo
+from distsgd.algorithms.rounds import Federated
 from distsgd.core.layers import Layer
 from distsgd.core.survival import methods_in, reuses_memory, sends_early, steps_ahead
 from distsgd.runner.configuration.compressing import make_compression
@@ -182,6 +183,8 @@ def classes_of(algorithm: object) -> str:
 
 def kind_of(algorithm: object) -> str:
     """Describe what a method sends. One that makes new vectors is a kind of its own."""
+    if isinstance(algorithm, Federated):
+        return Federated.__name__
     if not reuses_memory(algorithm):
         return classes_of(algorithm)
     sends = sorted(getattr(algorithm, "sends", {"parameters"}))
