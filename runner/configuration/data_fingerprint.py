@@ -16,6 +16,7 @@ from distsgd.core.conf import names
 from distsgd.core.conf.build import targets
 from distsgd.runner.configuration.code_fingerprint import own_targets
 from distsgd.runner.configuration.loaders import default_loaders
+from distsgd.runner.data import HUGGING_FACE
 from distsgd.runner.data import load as load_dataset
 from distsgd.runner.errors import RunFailedError, require
 from distsgd.runner.problems.hashes import Whole, in_results, sampled
@@ -132,7 +133,8 @@ def of_data(config: Config, dataset: Dataset) -> tuple[str, str] | None:
     if fingerprint is None:
         return None
     pattern = "/".join(Path(str(config.dataset.get("root") or "")).parts[-2:])  # such as texts/*.txt
-    fallback = pattern or str(chosen(config, "dataset"))
+    on_hub = config.dataset["name"] if config.dataset.get("_target_") == HUGGING_FACE else None
+    fallback = pattern or on_hub or str(chosen(config, "dataset"))
     short = Whole.of(fingerprint[:DIGITS], sampled(fingerprint)[:DIGITS])
     return next((path.resolve().name for path in (*named, *given)), fallback), short
 
@@ -153,6 +155,8 @@ def _inputs(node: dict[str, Any], results_dir: Path) -> list[Path]:
 
 def data_files(config: Config) -> tuple[Path, ...]:
     """Return the files and folders in the dataset's settings. A pretrained model's tokenizer is none of them."""
+    if config.dataset.get("_target_") == HUGGING_FACE:  # a column or a split may have the name of a folder
+        return (*_paths({"root": config.dataset["root"]}),)
     settings = config.dataset | {"tokenizer": None} if config.fine_tunes else config.dataset
     return tuple(path for path in _paths(settings) if os.path.exists(path))  # noqa: PTH110 - a text may be too long
 

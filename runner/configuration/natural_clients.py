@@ -2,10 +2,10 @@
 
 from typing import TYPE_CHECKING
 
-from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.data import BUILT_IN, HUGGING_FACE
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import require
+from distsgd.runner.settings import corrections
 from distsgd.runner.settings.schema import Config
 
 if TYPE_CHECKING:
@@ -34,8 +34,9 @@ def count(config: Config, dataset: Dataset) -> None:
     problem = f"gives {config.workers:,} workers, but {problem}"
     require(config.workers <= clients, "nodes", config.nodes, problem, "use fewer")
     if config.clients is None and config.workers < clients:
-        if getattr(make_algorithm(config), "round_steps", None):
+        if config.round_steps:
             config["clients"] = clients
+            config["corrections"] = [*dict.fromkeys([*corrections.concerning(config), *config.corrections])]
         else:
             note(
                 f"sampling=natural: the method has no rounds, so its workers divide the {clients:,} clients among them"

@@ -223,6 +223,7 @@ def test_a_column_of_clients_sets_the_split(femnist):
     shards = make_sampler(config, dataset_of(config)).shards
     assert [owners[each].unique().tolist() for each in shards] == [[client] for client in range(config.clients)]
     assert sum(map(len, shards)) == len(owners)
+    assert identity(config) == identity(configure(*by_writer(femnist, "algorithm=fedavg", "clients=6")))
     gossip = configure(*by_writer(femnist, "algorithm=dpsgd"))
     assert (gossip.choices["sampling"], gossip.clients) == ("natural", None)
     assert configure(*by_writer(femnist, "sampling=global_batches")).choices["sampling"] == "global_batches"
