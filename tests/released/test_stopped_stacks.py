@@ -14,6 +14,7 @@ from distsgd.runner.main import main
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.files import read_rows
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runs.metrics import with_todays_names
 from distsgd.runner.simulator.run import simulate
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow, pytest.mark.gate, pytest.mark.parametrize("commit", [EIGHTH])]
@@ -38,7 +39,7 @@ def only_run(results):
 
 def records(results):
     run = RunFolder(only_run(results))
-    return [*read_rows(run.rows_file(0)), *read_rows(run.evaluations_file)]
+    return [*read_rows(run.rows_file(0)), *map(with_todays_names, read_rows(run.evaluations_file))]
 
 
 @pytest.mark.parametrize("name", LINES)
