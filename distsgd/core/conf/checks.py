@@ -51,7 +51,7 @@ def check_compression(compression: "Compression", algorithm: object, workers: in
     if "early changes" in sends:
         require(not compression.feedback, "compression.feedback", True, f"{method} has no error feedback", "use false")
     share = getattr(compression, "share", 0.0)
-    if getattr(compression, "declares_size", False) and not (isinstance(share, Real) and 0 <= share < math.inf):
+    if getattr(compression, "declares_size", False) and not (isinstance(share, Real) and 0 <= float(share) < math.inf):
         remedy = "set it to a message's size over that of the float32 vector, such as 5 / 32"
         raise refusal(f"its share is {share!r}, and must be a number, 0 or more", remedy)
     sends_to_all = sends_early(algorithm) or compression.sends_to_all
