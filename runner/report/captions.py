@@ -60,6 +60,7 @@ def cost_titles(frame: Frame, keys: Sequence[str]) -> dict[Key, str]:
 
 def task_of(frame: Frame) -> str:
     """Name the dataset and the model, or the problem."""
+    frame = [row | {"dataset": row.get("data")} if row.get("dataset") == "huggingface" else row for row in frame]
     return frames.setting_sentence(frame, {*frame[0]} - {"dataset", "model", "problem"}) or "time only"
 
 

@@ -139,8 +139,8 @@ def changed_settings(run: Row) -> dict[str, str]:
 
 
 def is_in_steps(run: Row) -> bool:
-    """Return whether a run's length was given in steps or tokens, so that its epochs depend on its size."""
-    return bool({"steps", "tokens"} & changed_settings(run).keys())
+    """Return whether a run's length was given in steps, rounds or tokens, so that its epochs depend on its size."""
+    return bool({"steps", "rounds", "tokens"} & changed_settings(run).keys())
 
 
 def with_scaling(frame: Frame, settings: Sequence[str]) -> Frame:

@@ -83,3 +83,11 @@ def test_runs_whose_length_is_in_rounds_are_reported_in_rounds(tmp_path):
     write(tmp_path, "aa", round_steps=11, algorithm="mine", settings="rounds=10")
     assert distsgd.plot(results_dir=tmp_path).axes[0].get_xlabel() == "round"
     assert "rounds_to_target_mean" in distsgd.table(target=0.8, results_dir=tmp_path)
+
+
+def test_epochs_that_follow_from_the_rounds_name_no_line(tmp_path):
+    for name, epochs in (("aa", 5), ("bb", 10)):
+        folder = write(tmp_path, name, round_steps=11, algorithm=name, settings="rounds=10", epochs=epochs)
+        summary = json.loads((folder / "summary.json").read_text())
+        (folder / "summary.json").write_text(json.dumps(summary | {"epochs": epochs - 0.5}))
+    assert sorted(line.get_label() for line in distsgd.plot(results_dir=tmp_path).axes[0].lines) == ["aa", "bb"]
