@@ -73,7 +73,8 @@ def ours(line: str, steps: int, seeds: int = 1) -> Result:
 def theirs(python: str, peer: str, line: str, steps: int) -> Result:
     task: Any = Task(configure(*f"{COMMON} {line}".split()), CPU)
     ranks, samples = range(task.config.ranks), torch.arange(len(task.dataset.train_labels))
-    order = torch.stack([task.sampler.indices_of(ranks, draw).view(len(ranks), -1) for draw in range(PERIOD + steps)])
+    draws = (step // PERIOD * (task.clients_at.stride or PERIOD) + step % PERIOD for step in range(PERIOD + steps))
+    order = torch.stack([task.sampler.indices_of(ranks, draw).view(len(ranks), -1) for draw in draws])
     data = *task.dataset.train_batch(samples, seed=0, epoch=0), *task.dataset.test_batch(slice(None))
     named: dict[str, Any] = dict(zip(("x", "y", "test_x", "test_y", "order"), (*data, order), strict=True))
     with tempfile.NamedTemporaryFile(suffix=".npz") as file:

@@ -4,7 +4,8 @@ from dataclasses import dataclass, field
 
 from torch import nn
 
-from distsgd import Federated
+from distsgd import Federated, Stepwise
+from distsgd.runner.simulator.stacked.rows import has_rows
 
 
 def normalized():
@@ -29,6 +30,14 @@ class Ditto(Federated):
 
     def personal(self, x, kept):
         return kept.get("v", x)
+
+
+@dataclass
+class GatheredMedian(Stepwise):
+    async def step(self, worker, s):
+        (rows,) = await worker.all_gather((await worker.gradient(s.x),))
+        worker.record(has_rows=float(has_rows(rows)))
+        s.x = worker.descend(s.x, rows.median(0).values)
 
 
 @dataclass

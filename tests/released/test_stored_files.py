@@ -26,7 +26,9 @@ from distsgd.core.meeting.bucket import Bucket
 from distsgd.core.meeting.server import Server
 from distsgd.core.network.sockets import Address
 from distsgd.runner.main import main
+from distsgd.runner.runs import configured
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.training.train import train
 
 __all__ = ["server", "url"]
 
@@ -59,11 +61,17 @@ def test_a_run_is_found_and_resumes_from_its_checkpoint(commit, name):
     [run] = Path(name).glob("runs/*/*/")
     whole = numbers(run)
     assert distsgd.Run(run).state == "finished"
-    assert "already finished" in said(main, *line)
+    is_corrected = any(word.startswith("clients=") for word in line)  # so only its stored settings continue it
+    assert ("made again, because each worker drew" if is_corrected else "already finished") in said(main, *line)
 
     (run / "summary.json").unlink()
     RunFolder(run).write_state("running")
-    assert f"from step {SAVED_STEP}" in said(main, *line)
+    if is_corrected:
+        config = configured.whole(RunFolder(run).config_file)
+        run_processes(train, config.ranks, config, run.absolute(), torch.device("cpu"))
+        assert RunFolder(run).summary()["restarts"] > 0
+    else:
+        assert f"from step {SAVED_STEP}" in said(main, *line)
     assert whole[0][-1]["step"] > SAVED_STEP
     for rows, old_rows in zip(numbers(run), whole, strict=True):
         for row, old in zip(rows, old_rows, strict=True):

@@ -2,6 +2,7 @@
 
 from collections.abc import Coroutine, Generator, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from typing import Any
 
 import torch
@@ -11,10 +12,12 @@ from distsgd.algorithms.rounds import Direction
 from distsgd.algorithms.worker import Vector
 from distsgd.core.federated.federation import Seated, floats_of
 from distsgd.core.federated.parts import Statistics
+from distsgd.core.torch_shortcuts import copy_all
 from distsgd.runner.problems.optimizer import LocalOptimizer, clipping_factor
 from distsgd.runner.runtimes.metrics import Values, checked
 from distsgd.runner.simulator.gradients.backend import Backend
 from distsgd.runner.simulator.gradients.team import Process, Team
+from distsgd.runner.simulator.stacked.padded import Padded
 from distsgd.runner.simulator.stacked.run_state import RunState
 
 
@@ -43,6 +46,7 @@ class Places:
         self.losses = [*run.replicas.problem.x0.new_zeros(run.config.workers)]  # the last of each worker
         self.recorded: list[Values] = [{} for _ in self.processes]
         self.step = 0  # the one whose rate this round has
+        self._padded = Padded.of(run, backend)
 
     def optimizer(self, worker: int) -> LocalOptimizer:
         """Return a worker's optimizer, ready for a step with this round's rate."""
@@ -67,8 +71,8 @@ class Places:
                     jobs.append(visits[worker].send(answer))
                 except StopIteration as stop:
                     results[worker] = stop.value
-            done = self.run.replicas.map(self._serve, calls := self._calls(jobs)) if jobs else []
-            pairs = (pair for each in zip(calls if jobs else (), done, strict=True) for pair in zip(*each, strict=True))
+            calls = self._calls(jobs)
+            pairs = zip(chain(*calls), chain(*self.run.replicas.map(self._serve, calls)), strict=True)
             answers = dict(sorted((job.client.worker, value) for job, value in pairs))
         return results
 
@@ -100,9 +104,14 @@ class Places:
         is_fused = self.run.is_plain and all(job.direction is None and job.only is None for job in jobs)
         scale, g = (ys.new_full((len(ys),), -optimizer.lr), ys) if is_fused else (None, torch.empty_like(ys))
         team, left = self._team(jobs), [*jobs]
+        padded = self._padded
+        batches = padded.batches([job.client.worker for job in jobs], [job.draws for job in jobs]) if padded else None
         for step in range(len(jobs[0].draws)):
-            draws = [job.draws[step] for job in left for _ in range(self.lanes)]
-            losses = self.backend.gradients(ys, team, draws, g, scale)
+            if padded and batches:
+                losses = padded.gradients(ys, next(batches), g, scale)
+            else:
+                draws = [job.draws[step] for job in left for _ in range(self.lanes)]
+                losses = self.backend.gradients(ys, team, draws, g, scale)
             if not is_fused:
                 self._step(left, owner, ys, g)
             while left and len(left[-1].draws) == step + 1:
@@ -164,4 +173,4 @@ class StackedClient(Seated):
 
     def set_statistics(self, statistics: Statistics) -> None:
         for process in self.places.processes[self.worker] if statistics else ():
-            process.buffers.update({name: each.clone() for name, each in statistics.items()})
+            copy_all([process.buffers[name] for name in statistics], [*statistics.values()])  # a graph reads these

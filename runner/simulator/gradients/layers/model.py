@@ -49,6 +49,7 @@ class StackedModel:
         self._room = (CPU_BYTES if problem.device.type == "cpu" else GPU_BYTES) // problem.dtype.itemsize
         self._width = sum(math.prod(step.shape) for step in training.steps if step.layer is not layers.reshape)
         self.is_per_sample = training.is_per_sample
+        self.takes_shares = self.is_per_sample and not self._own_loss and not problem.buffers()
         samples = len(batch[1])
         self.rows = self._rows_in(self._room, samples)
         if problem.device.type == "cpu":  # a few rows gain more from wider kernels than they lose in the cache
@@ -101,11 +102,13 @@ class StackedModel:
         buffers: Mapping[str, Tensor],
         keys: Sequence[Key],
         scale: Tensor | None = None,
+        shares: Tensor | None = None,
     ) -> Tensor:
         """Write the gradients at `xs` (k, d) into `out`, and return the losses (k,). No label (k, B) may be ignored.
 
         With `scale` (k,), add that multiple of each gradient to `out`, which may be `xs` itself.
         `buffers` holds the k versions of each buffer, and is updated. Only dropout reads the `keys`.
+        If it `takes_shares`, `shares` (k, B) replaces the mean over each batch by a weighted sum.
         """
         steps = self._training
         run = Pass(xs, buffers, out, scale is not None, keys)
@@ -113,7 +116,7 @@ class StackedModel:
         if self._own_loss:
             losses, delta, direct = self._own_loss.gradients(logits, labels, xs, scale)
         else:
-            (losses, delta), direct = self._cross_entropy(logits, labels, scale), None
+            (losses, delta), direct = self._cross_entropy(logits, labels, scale, shares), None
         run.backward(steps, backwards, delta)
         if direct is not None:
             out.add_(direct)
@@ -121,13 +124,20 @@ class StackedModel:
             buffers[name].add_(1)
         return losses
 
-    def _cross_entropy(self, logits: Tensor, labels: Tensor, scale: Tensor | None) -> tuple[Tensor, Tensor]:
+    def _cross_entropy(
+        self, logits: Tensor, labels: Tensor, scale: Tensor | None, shares: Tensor | None
+    ) -> tuple[Tensor, Tensor]:
         """Return the losses (k,), and their scaled gradients with respect to the logits."""
         batch = labels.shape[1]
         logs = logits - logits.amax(2, keepdim=True)
         logs -= logs.exp().sum(2, keepdim=True).log_()  # for 10 classes, log_softmax takes three times as long
         targets = torch.full_like(logs, self._smoothing / logs.shape[2])
         targets.scatter_(2, labels.unsqueeze(2), 1 - self._smoothing + self._smoothing / logs.shape[2])
+        if shares is not None:
+            losses = (logs * targets).sum(2).mul_(shares).sum(1).neg_()
+            return losses, logs.exp_().sub_(targets).mul_(
+                (shares if scale is None else shares * scale[:, None])[..., None]
+            )
         losses = (logs * targets).sum((1, 2)).div_(-batch)
         return losses, logs.exp_().sub_(targets).mul_(1 / batch if scale is None else scale.view(-1, 1, 1) / batch)
 
