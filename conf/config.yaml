@@ -42,8 +42,10 @@ evaluation:
   every_rounds: null       # or rounds. With clients or a federated method, an evaluation is always at a round's end
   batch_size: 500
   model: auto              # the model whose score is shown: mean (the workers' average) | workers (each worker's own) |
-                           # centre (the server's); auto: centre if the method has one, else mean
+                           # centre (the server's); auto: centre if the method has one, else mean |
+                           # personal (each client's own, on held-out samples like its own)
   own: always              # when to evaluate each worker's own model: always | end
+  full_gradient: never     # when to measure full_gradient_norm, which costs about an epoch: never | end | always
   batch_norm: auto         # the statistics of the scored model: auto or average (over all processes) | own (worker 0's) |
                            # recalibrate (computed anew for that model)
   stop_diverged: false     # stop at the next evaluation if the loss or a parameter is NaN or infinite
@@ -53,7 +55,8 @@ evaluation:
   train_samples: null      # the training loss is that of so many training samples; null: as many as the test set has
 
 tuning:                    # how optimizer.lr=tune or algorithm.mu=tune finds the best value for each combination of settings
-  by: score                # score (top-1, or the loss of text and quadratics) | loss | train_loss | steps | time
+  by: score                # score (top-1, or the loss of text and quadratics) | loss | train_loss | steps | time |
+                           # another score, such as top1_worst_worker or your own f1_score
   target: null             # the top-1 or loss that by=steps and by=time must reach; null: evaluation.stop_at
   seeds: [1000]            # of the tuning runs, whose mean decides; same: each seed gets its own rate
   validation: 0.1          # the share of the training set that tuning runs hold out and are scored on

@@ -109,6 +109,7 @@ LOAD_TORCH = {
     "configuration.repeating",
     "configuration.rounds",
     "configuration.samplers",
+    "configuration.scoring",
     "configuration.shared_data",
     "configuration.shared_method",
     "configuration.shared_model",

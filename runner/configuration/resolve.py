@@ -55,7 +55,7 @@ def resolve(composed: Composed) -> Config:
     launcher.resolve_settings(config)
     _resolve_outputs(config)
     _check_torch(config)  # this imports torch, so the quick checks come first
-    from distsgd.runner.configuration import rebuilding, rehearsal, repeating, rounds, shared_method
+    from distsgd.runner.configuration import rebuilding, rehearsal, repeating, rounds, scoring, shared_method
 
     resolve_method(config)
     if config.is_analytic:
@@ -79,6 +79,7 @@ def resolve(composed: Composed) -> Config:
         check_optimizer(config, steps_per_epoch)
         _check_stopping(config)
         tuning.check_resolved(config)
+    scoring.check(config, dataset)
     if dataset is not None and not config.is_analytic:
         rehearsal.check(config, dataset, launcher, iterations(config, steps_per_epoch))
     if dataset is not None and config.launcher.simulated:

@@ -8,8 +8,10 @@ from dataclasses import asdict
 from typing import Any
 
 from distsgd.core.conf.build import dotted, fits, locate, parameters_of
+from distsgd.runner.configuration.code_fingerprint import runs_other_code
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError, require
+from distsgd.runner.runs.metrics import METRICS, NAME_A_DIRECTION, TO_A_TARGET, direction_of, over_a_run, why_missing
 from distsgd.runner.settings.config import RATES, TUNE, check_target, has, put, select
 from distsgd.runner.settings.identity import ledger_entry
 from distsgd.runner.settings.schema import Config, Node, Settings, TuningSchema
@@ -145,6 +147,8 @@ def check_resolved(config: Config) -> None:
     if settings.by == "train_loss" and not config.is_analytic:
         is_measured = config.evaluation.get("train_samples") != 0
         require(is_measured, "tuning.by", "train_loss", "evaluation.train_samples=0 measures none", "leave that out")
+    if settings.by not in ("score", "loss", "train_loss", "steps", "time"):
+        _check_score(config, settings.by)
     if settings.by not in ("steps", "time"):
         remedy = "add tuning.by=steps or tuning.by=time"
         require(settings.target is None, "tuning.target", settings.target, f"tuning.by={settings.by} has none", remedy)
@@ -155,6 +159,18 @@ def check_resolved(config: Config) -> None:
         raise ConfigError("tuning.by", settings.by, "needs a top-1 or a loss to reach", "add tuning.target=0.8")
     check_target("tuning.target", target, config)
     config["tuning"]["target"] = target
+
+
+def _check_score(config: Config, by: str) -> None:
+    """Only the tuning runs show which scores a user's code gives."""
+    if by in METRICS:
+        is_asked_for = config.evaluated_model == "personal" if "personal" in by else True
+        if by == "full_gradient_norm":
+            is_asked_for = config.evaluation.full_gradient != "never" or config.problem.kind == "quadratic"
+        require(is_asked_for, "tuning.by", by, "this run does not record it", why_missing(by) or "")
+    allowed = "must be score, loss, train_loss, steps, time, or another score such as top1_worst_worker"
+    is_known = by in METRICS.keys() - TO_A_TARGET or (over_a_run(by)[0] == by and runs_other_code(config))
+    require(is_known and direction_of(by), "tuning.by", by, allowed, NAME_A_DIRECTION)
 
 
 def _check_seeds(config: Config) -> None:

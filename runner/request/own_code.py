@@ -3,7 +3,7 @@
 import re
 from collections.abc import Sequence
 
-GROUPS = "algorithm|topology|compression|dataset|sampling|model|optimizer|schedule|problem.loss"
+GROUPS = "algorithm|topology|compression|dataset|sampling|model|optimizer|schedule|problem.loss|problem.scores"
 OWN_CODE = re.compile(rf"({GROUPS})(?:\._target_(?=.*\.py\\?:))?=([\w.]+?)(?:\.py)?\\?:([\w.]+)")
 """Matches group=module:Class and group._target_=module.py:Class. Hydra escapes the colon when it expands a sweep."""
 
@@ -17,7 +17,9 @@ def with_targets(words: Sequence[str]) -> list[str]:
     words = [OWN_CODE.sub(r"\1._target_=\2.\3", word) if OWN_CODE.fullmatch(word) else word for word in words]
     replaced = tuple(word.lstrip("+").partition("_target_=")[0] for word in words if "._target_=" in word)
 
-    def is_new(word: str) -> bool:  # by default, these two do not even have the key `_target_`
-        return word.startswith(("compression.", "problem.loss.") if "._target_=" in word else replaced)
+    def is_new(word: str) -> bool:  # by default, these do not even have the key `_target_`
+        return word.startswith(
+            ("compression.", "problem.loss.", "problem.scores.") if "._target_=" in word else replaced
+        )
 
     return [f"++{word}" if is_new(word) else word for word in words]

@@ -205,8 +205,8 @@ def key_in(run: Run, name: str) -> str:
 
 
 def as_cell(key: str, value: Any) -> Any:
-    """Return a configured value as tables show it and filters match it. A user's loss goes by its name."""
-    if key == "problem.loss" and isinstance(value, dict):
+    """Return a configured value as tables show it and filters match it. A user's function goes by its name."""
+    if key in ("problem.loss", "problem.scores") and isinstance(value, dict):
         return value.get("_target_")
     return as_meant(value if is_scalar(value) else as_typed(value))
 

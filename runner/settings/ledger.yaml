@@ -38,6 +38,7 @@
   clients: null
   rounds: null
   evaluation.every_rounds: null
+  evaluation.full_gradient: never
 algorithm/allreduce:
   _target_: algorithms.allreduce.AllReduce
   worker: node
@@ -205,6 +206,7 @@ problem/supervised:
   accumulate: 1
   label_smoothing: 0.0
   loss: null
+  scores: null
 optimizer/adam:
   _target_: torch.optim.Adam
   lr: 0.0005
@@ -836,6 +838,7 @@ problem/*:
   accumulate: 1
   label_smoothing: 0.0
   loss: null
+  scores: null
 sampling/by_label:
   _target_: runner.data.sampling.ByLabel
 algorithm/allreduce_then_diloco:

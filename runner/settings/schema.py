@@ -29,6 +29,7 @@ class EvaluationSchema:
     batch_norm: str = "auto"
     model: str = "auto"
     own: str = "always"
+    full_gradient: str = "never"
     stop_diverged: bool = False
     stop_at: float | None = None
     patience: int | None = None
@@ -184,6 +185,7 @@ class EvaluationSettings(Section):
     batch_norm: str
     model: str
     own: str = "always"
+    full_gradient: str = "never"
     stop_diverged: bool = False
     stop_at: float | None = None
     patience: int | None = None
@@ -205,6 +207,7 @@ class ProblemSettings(Section):
     batched: bool | str  # "auto" is true, but is not hashed; real processes resolve it to false
     label_smoothing: float = 0.0
     loss: Node | None = None
+    scores: Node | None = None
     train_samples: int  # only with problem=none
 
 

@@ -2,12 +2,13 @@
 
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 import torch
 from torch import Tensor
 
+from distsgd.core.federated.federation import RoundState
 from distsgd.core.member import Buffers
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.data.sampling import Limited
@@ -31,10 +32,12 @@ from distsgd.runner.training.evaluation import (
     OWN,
     RECALIBRATION_BATCHES,
     TRAINED,
+    distance_between,
     fold,
     folded,
     mean_in_order,
 )
+from distsgd.runner.training.further_scores import FurtherScores, are_asked_for, gradient_norm, quadratic_gradient_norms
 from distsgd.runner.training.saving import Keep, Weights
 
 Iterates = Tensor | Sequence[Sequence[Tensor]]  # for each run, k models (d,)
@@ -49,6 +52,7 @@ class Snapshot:
     centre: Tensor | None
     bytes_sent: int  # per GPU
     recorded: Values
+    rounds: RoundState | None = None  # only if the clients' own models may be scored
 
 
 Snapshots = dict[int, Snapshot]  # by worker
@@ -63,6 +67,8 @@ class Evaluated:
     buffers: dict[int, Buffers]  # by rank, of the processes that count; empty if the model has none
     keep: Keep | None  # gets the model of the last evaluation, as on real processes
     bytes_sent: Sequence[int] = ()  # by each process
+    workers: Sequence[int] = ()  # those that count, if not all do
+    rounds: RoundState | None = None  # with what all clients own
 
 
 class Evaluator:
@@ -79,12 +85,16 @@ class Evaluator:
         self._model = self.backend.model if isinstance(self.backend, Layers) else None
         self._divides = not self.config.problem.batched or "scored_batches" in self.config.corrections
         self._may_join: dict[tuple[int, bool], bool] = {}
+        self._further: dict[Task, FurtherScores] = {}
 
     def evaluate(self, workers: Snapshots, server_shards: list[Tensor], last: bool) -> Row:
         """Score the snapshots of the task's own run."""
         lanes, own = self.config.gpus_per_worker, dict(sorted(workers.items()))
         buffers = {rank * lanes + lane: one for rank, each in own.items() for lane, one in enumerate(each.buffers)}
-        run = Evaluated(self.task, buffers, self.keep, [each.bytes_sent for each in own.values() for _ in range(lanes)])
+        sent = [each.bytes_sent for each in own.values() for _ in range(lanes)]
+        run = Evaluated(self.task, buffers, self.keep, sent, [*own])
+        if states := [each.rounds for each in own.values() if each.rounds]:
+            run.rounds = replace(states[0], owned={at: one for each in states for at, one in each.owned.items()})
         centre = torch.cat(server_shards) if server_shards else own[min(own)].centre
         xs = [as_it_is(each.x) for each in own.values()]  # two threads must not read the same tensor
         [row] = self.rows([run], [xs], None if centre is None else torch.stack([centre]), last)
@@ -115,7 +125,27 @@ class Evaluator:
         for run, x, own_buffers in zip(runs, shown, buffers, strict=True) if last else ():
             if run.keep is not None:
                 run.keep(Weights(x.clone(), own_buffers))
-        return self._named(runs, table, shown, distances)
+        norms = quadratic_gradient_norms(config, [run.task.dataset for run in runs], shown)
+        rows = [row | norm for row, norm in zip(self._named(runs, table, shown, distances), norms, strict=True)]
+        for at, run in enumerate(runs) if are_asked_for(config) else ():
+            rows[at] |= self._further_scores(run, Weights(shown[at], buffers[at]), xs[at], parts, last)
+        return rows
+
+    def _further_scores(self, run: Evaluated, shown: Weights, xs: Vectors, parts: int, last: bool) -> Row:
+        task, lanes, row = run.task, self.config.gpus_per_worker, {}
+        if task not in self._further:
+            scored = Scored(task.dataset, task.config.evaluation) if self.config.is_analytic else self.scored
+            replicas = task.replicas
+            self._further[task] = FurtherScores(task.config, task.sampler, scored, replicas.problem, replicas.holding)
+        further = self._further[task]
+        if further.takes_gradient(last):
+            gradients, terms = zip(*(further.gradient_part(shown, part, parts) for part in range(parts)), strict=True)
+            norm = distance_between(torch.zeros_like(shown.x), mean_in_order(gradients))
+            row = gradient_norm(norm, sum(terms) / parts)
+        workers = zip(run.workers or range(len(xs)), xs, strict=True)
+        own = ((worker, partial(Weights, x, run.buffers.get(worker * lanes, {}))) for worker, x in workers)
+        models = own if further.are_workers else further.own_models(range(further.clients), shown, run.rounds)
+        return row | further.row(further.of_model(shown), further.of_clients(models))
 
     def _named(self, runs: Sequence[Evaluated], table: Tensor, shown: Tensor, distances: Tensor) -> list[Row]:
         lanes, shows_workers = self.config.gpus_per_worker, self.config.evaluated_model == "workers"

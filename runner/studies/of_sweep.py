@@ -24,6 +24,7 @@ def study_of(request: Request, cells: Sequence[PlannedRun]) -> Study:
         "distance_to_optimum" if config.is_analytic else "train_loss",
         *criterion.get(config.tuning.by, ()),
     ]
+    values += {config.tuning.by} - {"score", "loss", "train_loss", *criterion, *values}
     progress = "round" if config.get("rounds") else "step" if config.steps or config.is_analytic else "epoch"
     shown = {"x": progress, "panels": _panels(cells)}
     curves = [score] if config.is_analytic or config.evaluation.get("train_samples") == 0 else [score, "train_loss"]

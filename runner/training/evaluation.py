@@ -16,6 +16,8 @@ from torch import Tensor
 
 from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.elastic.soundness import BUFFERS, WEIGHTS
+from distsgd.core.federated.federation import RoundState
+from distsgd.core.member import Buffers
 from distsgd.core.real.mesh import Mesh
 from distsgd.runner.data.dataset import Dataset
 from distsgd.runner.data.sampling import Limited, Sampler
@@ -26,8 +28,15 @@ from distsgd.runner.problems.randomness import kept_generators
 from distsgd.runner.runs import own_values
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row, finite
-from distsgd.runner.runtimes.metrics import Values
+from distsgd.runner.runtimes.metrics import Values, norm_of
 from distsgd.runner.settings.schema import Config
+from distsgd.runner.training.further_scores import (
+    FurtherScores,
+    OwnModels,
+    are_asked_for,
+    gradient_norm,
+    quadratic_gradient_norms,
+)
 from distsgd.runner.training.saving import Keep, Weights
 
 RECALIBRATION_BATCHES = 20
@@ -89,6 +98,7 @@ class Evaluator:
         self.own_always = settings["own"] == "always"
         self.shows_centre = settings.get("model", "auto") in ("auto", "centre")
         self.shows_workers = settings.get("model") == "workers"
+        self.config, self.further = config, FurtherScores(config, sampler, self.scored, problem, self._holding)
 
     def evaluate(
         self,
@@ -98,11 +108,13 @@ class Evaluator:
         bytes_sent: int = 0,
         is_away: bool | None = None,
         recorded: Values | None = None,
+        state: object = None,
     ) -> Row:
         """Score this worker's parameters `x`, their mean over workers, and the `centre`, all of shape (d,).
 
         A worker that `is_away` is left out. Pass None in runs where workers never pretend to leave.
         The result also has the mean of the values that the workers have `recorded`.
+        The method's `state` may hold the clients' own models.
         """
         mesh, peers = self.mesh, self.peers or Everyone(self.mesh, is_away)
         x = x.to(self.problem.device)  # with `offload`, the iterate may be in host memory
@@ -126,15 +138,48 @@ class Evaluator:
                 trained = self.problem.evaluate(shown, self.scored.trained(*place))
             if last and self.keep is not None:
                 self.keep(Weights(shown, copied(self.problem.buffers())))
-            self.problem.look_at(x)  # or the model would keep the mean
-            for name, buffer in self.problem.buffers().items():
-                buffer.copy_(own_buffers[name])
+            further = self._further(peers, processes, shown, Weights(x, own_buffers), state, last)
+            self._holding(own_buffers).look_at(x)  # or the model would keep the mean
             table = peers.table(packed(_joined(distances), bytes_sent, own, averaged, central, trained))
             notes = peers.gather(noted)
-            if [*table] == [*notes] == processes:
+            if [*table] == [*notes] == processes and further is not None:
                 rows, of_workers = torch.stack([*table.values()]), [*notes.values()][:: mesh.per_worker]
                 values = own_values.averaged(of_workers[at] for at in peers.counted or range(len(of_workers)))
-                return fold(rows, mesh.per_worker, peers.counted, self.problem, shown, self.shows_workers) | values
+                row = fold(rows, mesh.per_worker, peers.counted, self.problem, shown, self.shows_workers)
+                [norm] = quadratic_gradient_norms(self.config, [self.dataset], shown[None])
+                return row | norm | further | values
+
+    def _further(
+        self, peers: Everyone | PresentPeers, processes: list[int], x: Tensor, own: Weights, state: object, last: bool
+    ) -> Row | None:
+        """Return the `FurtherScores` at x and the model's present buffers, or None if a process has left meanwhile."""
+        if not are_asked_for(self.config):
+            return {}
+        mesh, further, shown = self.mesh, self.further, Weights(x, copied(self.problem.buffers()))
+        counted = [each for each in processes if peers.counted is None or each // mesh.per_worker in peers.counted]
+        counts, norm, terms = mesh.rank in counted, None, 0.0
+        if further.takes_gradient(last):
+            g, terms = further.gradient_part(shown, counted.index(mesh.rank), len(counted)) if counts else (x, 0.0)
+            norm = _joined([norm_of(peers.exact_mean(g[piece], True)) for piece in pieces_of(len(g))])
+        of_model = further.of_model(shown) if mesh.rank == counted[0] else {}
+        models: OwnModels = [(mesh.worker, lambda: own)]
+        if not further.are_workers:  # a client is scored where its state is, and the others are shared out
+            holders = [each for each in counted if each % mesh.per_worker == 0]
+            held = peers.gather([*state.owned] if isinstance(state, RoundState) and mesh.rank in holders else [])
+            places = {client: rank for rank, clients in held.items() for client in clients}
+            here = (at for at in range(further.clients) if places.get(at, holders[at % len(holders)]) == mesh.rank)
+            models = further.own_models(here, shown, state)
+        of_clients = further.of_clients(models if counts and mesh.local_rank == 0 else [])
+        found = peers.gather([terms, of_model, of_clients])
+        if [*found] != processes:
+            return None
+        row = {} if norm is None else gradient_norm(norm, sum(each[0] for each in found.values()) / len(counted))
+        return row | further.row(found[counted[0]][1], [one for each in found.values() for one in each[2]])
+
+    def _holding(self, buffers: Buffers) -> Problem:
+        for name, buffer in self.problem.buffers().items():
+            buffer.copy_(buffers[name])
+        return self.problem
 
     def _score(self, x: Tensor | None, part: int, parts: int) -> Score:
         if x is None:
@@ -223,7 +268,7 @@ def folded(tables: Tensor, per_worker: int, there: Sequence[int] | None = None) 
 
 def _named(of_workers: list[float], of_mean: list[float], centre: list[float], rest: list[float]) -> Row:
     distance, largest, bytes_sent, *own = of_workers
-    top1, deviation, loss, own_top5, worst_top1, worst_loss = own or [None] * 6
+    top1, deviation, loss, own_top5, worst_top1, worst_loss = own or (None,) * 6
     correct, mean_loss, samples = of_mean
     centre_correct, centre_loss, centre_samples = centre
     _, mean_top5, centre_top5, train_correct, train_loss, train_samples = rest

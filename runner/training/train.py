@@ -89,7 +89,8 @@ def _train_synchronously(checkpointer: Checkpointer, evaluator: Evaluator) -> Ro
     def evaluate(last: bool = False) -> Row:
         recorder.evaluating()
         is_away = None if parts.attendance is None else worker.is_away
-        return evaluator.evaluate(parts.x, parts.centre, last, worker.breakdown.bytes_sent, is_away, worker.recorded)
+        sent = worker.breakdown.bytes_sent
+        return evaluator.evaluate(parts.x, parts.centre, last, sent, is_away, worker.recorded, worker.state)
 
     def record(scores: Row) -> None:
         recorder.evaluation(scores, time_s=parts.clock.stopped_s if parts.attendance and worker.step else None)

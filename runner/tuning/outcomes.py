@@ -5,7 +5,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from statistics import fmean
 
-from distsgd.runner.runs.metrics import score_key
+from distsgd.runner.errors import require
+from distsgd.runner.runs.metrics import direction_of, metric_of, score_key
 from distsgd.runner.runs.run import Run, read_evaluations
 
 Point = tuple[float, ...]  # a value for each key that is tuned
@@ -55,7 +56,7 @@ def mean_of(outcomes: Sequence[Outcome]) -> Outcome:
 
 @dataclass(frozen=True)
 class Criterion:
-    """What a search compares: `by` is top1, loss, train_loss, steps or time. The last two need a `target`."""
+    """What a search compares: `by` is a score such as top1, or steps or time. The last two need a `target`."""
 
     by: str
     target: float | None = None
@@ -66,17 +67,26 @@ class Criterion:
         values = run.values
         if values["diverged_at"] is not None:
             return DIVERGED
+        remedy = "choose a score that its evaluations have, as `experiments curves` lists them"
+        require(self.by in (*COST_KEYS, *values), "tuning.by", self.by, "a tuning run has no such score", remedy)
         cost = self._spent(run) if self.by in COST_KEYS else values[self.by]
-        if self.by == "top1":
-            cost = -cost
+        cost = math.inf if cost is None or math.isnan(cost) else self._sign * cost
         is_guessing = self.classes is not None and values["loss"] > LEARNS_BELOW * math.log(self.classes)
         is_right = self.classes is not None and values["top1"] > 1.5 / self.classes  # an overconfident model
         broke_off = "stopped_at" in values and cost == math.inf
-        return Outcome(math.inf if cost is None else cost, values["loss"], is_right or not is_guessing, broke_off)
+        return Outcome(cost, values["loss"], is_right or not is_guessing, broke_off)
 
     def value(self, outcome: Outcome) -> float:
         """Return an outcome's cost as people read it: a top-1 in percent, a loss, steps or seconds."""
-        return -100 * outcome.cost if self.by == "top1" else outcome.cost
+        return self._sign * outcome.cost * (100 if self.is_in_percent else 1)
+
+    @property
+    def is_in_percent(self) -> bool:
+        return metric_of(self.by).kind == "accuracy"
+
+    @property
+    def _sign(self) -> int:
+        return -1 if direction_of(self.by) > 0 else 1
 
     def _spent(self, run: Run) -> float:
         assert self.target is not None

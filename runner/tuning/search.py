@@ -13,7 +13,7 @@ from distsgd.runner.errors import ConfigError
 from distsgd.runner.plan.planned_run import PlannedRun
 from distsgd.runner.request.request import Request
 from distsgd.runner.runs.folder import RunFolder, run_folder
-from distsgd.runner.runs.metrics import duration
+from distsgd.runner.runs.metrics import duration, metric_of
 from distsgd.runner.runs.run import Run
 from distsgd.runner.settings.config import RATES, put, select
 from distsgd.runner.settings.identity import UNKNOWN
@@ -123,8 +123,8 @@ class Search:
         """The criterion, as the label of an axis."""
         data = "" if self.config.is_analytic else "validation "
         labels = {"top1": f"{data}top-1 (%)", "loss": f"{data}loss", "train_loss": "training loss"}
-        if self.criterion.by in labels:
-            return labels[self.criterion.by]
+        if self.criterion.by not in COST_KEYS:
+            return labels.get(self.criterion.by) or metric_of(self.criterion.by).header
         score = "loss" if self.config.judged_by == "loss" else "top-1"
         return (
             f"{'steps' if self.criterion.by == 'steps' else 'seconds'} to a {data}{score} of {self.criterion.target:g}"
@@ -160,6 +160,8 @@ class Search:
         key = (self.at_an_edge or self.keys)[0]
         start = "tuning.start nearer to a good rate" if key in RATES else f"{key}=tune:START nearer to a good value"
         more = f"set {start}, or raise tuning.most_rates"
+        if outcome.cost == math.inf and self.criterion.by not in COST_KEYS:
+            return f"{found} by its last loss. Warning: none has a finite {self.criterion.by}"
         if outcome.cost == math.inf:
             return f"{found} by its last loss. Warning: none reached the target; train longer, or set an easier one"
         if not outcome.has_learnt:
@@ -172,7 +174,7 @@ class Search:
         value = self.criterion.value(outcome)
         if self.criterion.by in COST_KEYS:
             return duration(value) if self.criterion.by == "time" else f"{value:g} steps"
-        return f"{self.label.removesuffix(' (%)')} {value:.4g}{' %' if self.criterion.by == 'top1' else ''}"
+        return f"{self.label.removesuffix(' (%)')} {value:.4g}{' %' if self.criterion.is_in_percent else ''}"
 
 
 def searches_of(cells: Iterable[PlannedRun]) -> list[Search]:

@@ -3,7 +3,9 @@
 from dataclasses import replace
 
 from torch import Tensor
+from torch.utils._pytree import tree_map_only
 
+from distsgd.core.federated.federation import RoundState
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.runs import own_values
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
@@ -14,7 +16,14 @@ from distsgd.runner.simulator.events.worker import VirtualWorker
 from distsgd.runner.training.evaluation import (
     measured_steps,
 )
+from distsgd.runner.training.further_scores import are_asked_for
 from distsgd.runner.training.recording import Recorder
+
+
+def _as_it_is_now(state: RoundState) -> RoundState:
+    """Copy what the clients' own models are made of. A fast worker goes on before the slowest is evaluated."""
+    owned = {at: replace(each, kept=tree_map_only(Tensor, as_it_is, each.kept)) for at, each in state.owned.items()}
+    return RoundState(None, (as_it_is(state.sent[0]),), dict(state.statistics), owned)
 
 
 class EvaluatedRun:
@@ -74,7 +83,9 @@ class EvaluatedRun:
         get_centre = getattr(self.simulation.algorithms[worker.rank], "centre", None)
         centre = None if get_centre is None else as_it_is(get_centre(worker.state))
         x = as_it_is(self.latest[worker.rank])
-        return Snapshot(x, worker.buffers(), centre, worker.breakdown.bytes_sent, worker.recorded)
+        has_clients = isinstance(worker.state, RoundState) and are_asked_for(self.simulation.config)
+        rounds = _as_it_is_now(worker.state) if has_clients else None
+        return Snapshot(x, worker.buffers(), centre, worker.breakdown.bytes_sent, worker.recorded, rounds)
 
     def _current(self) -> Snapshots:
         present = [worker for worker in self.cluster.workers if worker.task is not None and not worker.is_away]

@@ -20,7 +20,10 @@ def scorer_for(first: Trajectory) -> Scorer:
     is_slow = bool(first.replicas.buffers) or evaluator.backend.name != "layers"
 
     def scores(trajectories: Sequence[Trajectory], xs: Tensor, centres: Tensor | None, last: bool) -> list[Row]:
-        runs = [Evaluated(each.task, dict(enumerate(each.replicas.buffers)), each.keep) for each in trajectories]
+        runs = [
+            Evaluated(each.task, dict(enumerate(each.replicas.buffers)), each.keep, rounds=each.rounds)
+            for each in trajectories
+        ]
         with ExitStack() as shown:
             for each in trajectories if is_slow else ():
                 shown.enter_context(each.evaluating())

@@ -13,6 +13,7 @@ from distsgd.algorithms.blocks import Blocks
 from distsgd.algorithms.hier_avg import HierAVG
 from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.worker import Worker
+from distsgd.core.federated.federation import RoundState
 from distsgd.core.serialization import decode, encode, instances_in
 from distsgd.core.survival import methods_in, only_descends, steps_in_place
 from distsgd.runner.cluster import make
@@ -38,6 +39,8 @@ MOVED = {"distsgd.runner.runtimes.stacked.worker:Started": f"{Started.__module__
 
 class Training:
     """Gives each trajectory its `outcomes`. To resume a single trajectory, pass what `save` has returned as `saved`."""
+
+    state: RoundState | None = None  # of a federated method, whose run has the stack to itself
 
     def __init__(
         self, trajectories: Sequence[Trajectory], backend: Backend | None, saved: dict[str, Any] | None = None
@@ -145,6 +148,7 @@ class Training:
     def _evaluate(self, xs: Tensor, centres: Tensor | None, last: bool) -> None:
         self._check_generators()
         noted, size = self.worker.noted(), self.worker.size
+        self.trajectories[0].rounds = self.state
 
         def recorded(run: int) -> Row:
             own = {name: numbers[run * size : (run + 1) * size] for name, numbers in noted.items()}

@@ -9,6 +9,7 @@ from typing import Any
 
 from torch import Tensor
 
+from distsgd.core.federated.federation import RoundState
 from distsgd.core.layers import placed
 from distsgd.runner.configuration.factories import make_span
 from distsgd.runner.runs.files import Row, write_json
@@ -37,6 +38,8 @@ class StepResult:
 
 class Trajectory(RunState):
     """One training, and the runs that share it. With a `cached` result, the method runs only for its trace."""
+
+    rounds: RoundState | None = None  # of a federated method, whose clients' own models may be scored
 
     def __init__(self, runs: Sequence[Run], task: Task, rows: int, cached: CachedResult | None) -> None:
         config = task.config
