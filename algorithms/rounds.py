@@ -17,7 +17,7 @@ from typing import Any, ClassVar, Literal
 
 from torch import Tensor
 
-from distsgd.algorithms.worker import Layer, Payload, Vector, Worker
+from distsgd.algorithms.worker import Layer, Payload, Plus, Vector, Worker
 from distsgd.errors import require
 
 Direction = Callable[[Vector, Vector], Vector]
@@ -45,8 +45,8 @@ class Client(ABC):
         """Take the next mini-batches, and return their numbers. By default, these are as many as the settings say."""
 
     @abstractmethod
-    def gradient(self, y: Vector, batch: int) -> Awaitable[Vector]:
-        """Compute the gradient at y on one of its `batches`."""
+    def gradient(self, y: Vector, batch: int, plus: Plus | None = None) -> Awaitable[Vector]:
+        """Compute the gradient at y on one of its `batches`. `plus` adds to the loss, as in `Worker.gradient`."""
 
     @abstractmethod
     def descend(self, y: Vector, g: Vector) -> Vector:
@@ -70,6 +70,7 @@ class Client(ABC):
         direction: Direction | None = None,
         *,
         only: Tensor | None = None,
+        plus: Plus | None = None,
         epochs: int | None = None,
         steps: int | None = None,
     ) -> Vector:
@@ -80,7 +81,7 @@ class Client(ABC):
         if not self.keeps_momentum:
             self.forget()
         for batch in self.batches(epochs=epochs, steps=steps):
-            g = await self.gradient(y, batch)
+            g = await self.gradient(y, batch, plus)
             g = g if direction is None else direction(y, g)
             y = self.descend(y, g) if only is None else self.descend(y, g * only).where(only, y)
         if not self.keeps_momentum:

@@ -49,6 +49,9 @@ Vector = Tensor
 Payload = tuple[Any, ...]
 """One message: a tuple of vectors and Python floats, such as a push-sum weight. Floats are sent as float64."""
 
+Plus = tuple[Any, ...]
+"""A term of the loss, and the other models whose outputs it needs: `(term, y, ...)`. See `Worker.gradient`."""
+
 Symbols = dict[str, str]
 """Maps the symbols of a paper to the names of settings: `{"H": "period"}`."""
 
@@ -214,11 +217,15 @@ class Worker(Protocol):
     def has_work(self) -> Handle[bool]:
         """Return whether there is another mini-batch for this worker."""
 
-    def gradient(self, x: Vector, mean_over: Group | None = None, *, again: bool = False) -> Handle[Vector]:
+    def gradient(
+        self, x: Vector, mean_over: Group | None = None, *, again: bool = False, plus: Plus | None = None
+    ) -> Handle[Vector]:
         """Compute the gradient at x on this worker's next mini-batch. Each mini-batch is one step of the run.
 
         With `mean_over`, average it over that group. The all-reduce overlaps with the backward pass.
         With `again`, use the last mini-batch and its dropout masks once more. That takes time, but is no step.
+        With `plus=(term, y, ...)`, add the mean of `term(outputs, targets, outputs at y, ...)` to the loss. The other
+        models get no gradient, and compute in evaluation mode with this worker's BatchNorm statistics.
         """
 
     def descend(self, x: Vector, g: Vector, prepared: bool = False) -> Vector:

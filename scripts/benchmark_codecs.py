@@ -53,7 +53,7 @@ class Echo(Member):
 
     def set_buffers(self, buffers: list[Any]) -> None: ...
 
-    def gradient_at(self, x: Vector, mean_over: Group | None, again: bool) -> Ready[Vector]:
+    def gradient_at(self, x: Vector, mean_over: Group | None, again: bool, plus: object) -> Ready[Vector]:
         return Ready(x)
 
     def mean_of(self, x: Vector, group: Group) -> Ready[Vector]:

@@ -14,7 +14,7 @@ from distsgd.algorithms.compression.declared import counted_bytes
 from distsgd.algorithms.compression.encoding import Compression, Encoding, Memory, Nothing, swap
 from distsgd.algorithms.compression.pieces import Change, Kept
 from distsgd.algorithms.topology import Graph, Mixing
-from distsgd.algorithms.worker import Group, Handle, LateStep, Mixed, Payload, Vector, Worker
+from distsgd.algorithms.worker import Group, Handle, LateStep, Mixed, Payload, Plus, Vector, Worker
 from distsgd.core import gossip
 from distsgd.core.clock import TimeBreakdown
 from distsgd.core.compressing import EarlyChange, Since, compressed_mean, overwrite
@@ -25,7 +25,7 @@ from distsgd.core.seeds import stream_seed
 from distsgd.core.serialization import decode, encode
 from distsgd.core.stand_in import STAND_IN, StandIn
 from distsgd.core.survival import methods_in, sends_early
-from distsgd.core.vectors import as_it_is
+from distsgd.core.vectors import as_it_is, snapshot
 from distsgd.errors import RunFailedError
 
 S = TypeVar("S")
@@ -36,6 +36,15 @@ MEMBERS = "members"  # in a compression's memory: those of its last mean, if wor
 GRADIENTS = "gradients"  # the name of their compressed mean
 NO_BATCH_YET = "worker.gradient(x, again=True) needs an earlier mini-batch; take the first gradient without `again`"
 FEW = 2  # a vector with at most this many numbers per worker holds statistics, such as speeds, and is not compressed
+
+
+def checked_plus(plus: Any) -> Plus | None:
+    """Return the argument `plus` of a gradient, with snapshots of its models."""
+    if plus is None:
+        return None
+    if not (isinstance(plus, tuple) and plus and callable(plus[0])):
+        raise RunFailedError("gradient(x, plus=...) takes a function and the other models, as in (term, y) or (term,)")
+    return snapshot(plus)
 
 
 class BatchQueue(Protocol):
@@ -311,10 +320,12 @@ class Member(ABC):
     def merged(self, age: int) -> None:
         self.breakdown.staleness[age] += 1
 
-    def gradient(self, x: Vector, mean_over: Group | None = None, *, again: bool = False) -> Handle[Vector]:
+    def gradient(
+        self, x: Vector, mean_over: Group | None = None, *, again: bool = False, plus: Plus | None = None
+    ) -> Handle[Vector]:
         compresses = self.compression is not None and not self.compression.skips_gradients
         if compresses and mean_over is not None and len(mean_over.ranks) > 1:
-            return Composed(self._compressed_gradient(self.gradient(x, again=again), mean_over))
+            return Composed(self._compressed_gradient(self.gradient(x, again=again, plus=plus), mean_over))
         if isinstance(x, torch.Tensor) and x.ndim != 1:
             remedy = "a row that `worker.client` picks needs .squeeze(0)"
             raise RunFailedError(f"worker.gradient(x) needs a flat vector, but x has the shape {(*x.shape,)}; {remedy}")
@@ -323,7 +334,8 @@ class Member(ABC):
                 "worker.all_reduce(...) was called without await, so nothing was averaged; write "
                 "x = await worker.all_reduce(x, group)"
             )
-        return self.gradient_at(as_it_is(x) if self.has_side_tasks else x, mean_over, again)  # those may change x
+        x = as_it_is(x) if self.has_side_tasks else x  # those may change it
+        return self.gradient_at(x, mean_over, again, checked_plus(plus))
 
     def all_reduce(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:
         return self.start_mean(x, group, since, of, in_place=False)
@@ -356,7 +368,7 @@ class Member(ABC):
         """Look for NaN and absurd values before a mean."""
 
     @abstractmethod
-    def gradient_at(self, x: Vector, mean_over: Group | None, again: bool) -> Handle[Vector]:
+    def gradient_at(self, x: Vector, mean_over: Group | None, again: bool, plus: Plus | None) -> Handle[Vector]:
         """Request a gradient without compression."""
 
     @abstractmethod

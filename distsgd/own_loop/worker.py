@@ -10,7 +10,7 @@ from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import Nothing
 from distsgd.algorithms.pace import SPEEDS
-from distsgd.algorithms.worker import Group, Handle, LateStep, Payload, Vector, Worker
+from distsgd.algorithms.worker import Group, Handle, LateStep, Payload, Plus, Vector, Worker
 from distsgd.core.clock import clock_for
 from distsgd.core.compressing import Since, overwrite
 from distsgd.core.environment import env
@@ -217,14 +217,18 @@ class LoopWorker(RealWorker):
         if not self.inner.is_own(g):
             raise LoopError(f"{self.name} has changed its gradient; in a loop, it can only step ahead with it as it is")
 
-    def gradient(self, x: Vector, mean_over: Group | None = None, *, again: bool = False) -> Handle[Vector]:
+    def gradient(
+        self, x: Vector, mean_over: Group | None = None, *, again: bool = False, plus: Plus | None = None
+    ) -> Handle[Vector]:
+        if plus:
+            raise LoopError(f"{self.name} adds a term to the loss, but a loop computes its own; use run-experiment")
         if again:
             raise LoopError(
                 f"{self.name} takes a second gradient on one batch (again=True), but a loop gives it one per step; "
                 "train it with run-experiment, or choose another method"
             )
         is_early = self.compresses_early and mean_over == self.everyone
-        return self.gradient_at(x, mean_over, again) if is_early else super().gradient(x, mean_over)
+        return self.gradient_at(x, mean_over, again, None) if is_early else super().gradient(x, mean_over)
 
     def average_compressed(self, gradient: Any) -> None:
         """Replace a scattered gradient by the compressed mean of all. The caller counts the time as waiting."""
@@ -236,7 +240,7 @@ class LoopWorker(RealWorker):
         self.clock.now()  # it counts the waits that a GPU has not reached yet
         self.breakdown.wait_s = wait_s
 
-    def gradient_at(self, x: Vector, mean_over: Group | None, again: bool) -> Backward:
+    def gradient_at(self, x: Vector, mean_over: Group | None, again: bool, plus: Plus | None) -> Backward:
         self._exchanges = [exchange for exchange in self._exchanges if exchange.is_open]
         self._means = [work for work in self._means if not work.is_completed()]
         return Backward(x, mean_over)

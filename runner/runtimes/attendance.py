@@ -19,7 +19,7 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.pace import SPEEDS
-from distsgd.algorithms.worker import Algorithm, Group, Handle, LateStep, Vector, Worker
+from distsgd.algorithms.worker import Algorithm, Group, Handle, LateStep, Plus, Vector, Worker
 from distsgd.core.handles import Composed, then
 from distsgd.core.member import MEMBERS, Member, changes_of
 from distsgd.core.memory import VectorMemory
@@ -54,8 +54,10 @@ class Attendance:
                 if back and self._member.step < self._member.draws:
                     await self._hand_over(source, back, shares_optimizer(algorithm))
 
-    def gradient(self, x: Vector, mean_over: Group | None = None, *, again: bool = False) -> Composed[Vector]:
-        return Composed(self._gradient(x, mean_over, again))
+    def gradient(
+        self, x: Vector, mean_over: Group | None = None, *, again: bool = False, plus: Plus | None = None
+    ) -> Composed[Vector]:
+        return Composed(self._gradient(x, mean_over, again, plus))
 
     def all_reduce(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:
         if (since is None and of != SPEEDS) or not self._member.overlaps_means:
@@ -74,14 +76,14 @@ class Attendance:
             self._member.error_feedback.clear()
         return self._member.postponed(g[:], self.all_reduce)
 
-    async def _gradient(self, x: Vector, group: Group | None, again: bool) -> Vector:
+    async def _gradient(self, x: Vector, group: Group | None, again: bool, plus: Plus | None) -> Vector:
         present = None if group is None else await self._vote(group, ahead=0 if again else 1)
         with self._counting_exchanges():
             if self._is_away() if present is None else self._member.rank not in present.ranks:  # its vote is binding
                 if not again:
                     self._member.next_batch()
                 return torch.zeros_like(x)
-            return await self._worker.gradient(x, mean_over=present, again=again)
+            return await self._worker.gradient(x, mean_over=present, again=again, plus=plus)
 
     async def _mean(self, x: Vector, group: Group, since: Vector | float | None, of: str) -> Vector:
         present = await self._vote(group)

@@ -9,7 +9,7 @@ from typing import Any
 from torch import Tensor
 
 from distsgd.algorithms.rounds import Federated
-from distsgd.algorithms.worker import Payload, Vector
+from distsgd.algorithms.worker import Payload, Plus, Vector
 from distsgd.core.federated.federation import Federation
 from distsgd.core.federated.members import moves, take_part
 from distsgd.core.federated.roster import OF_A_CLIENT, Roster
@@ -116,10 +116,10 @@ class WithClients(WithMetrics):
         self.is_measured = None  # an evaluation has the server's model, at which no client has taken a gradient
         return take_part(self, method)
 
-    async def gradient_on(self, x: Vector, draw: int, share: float) -> Vector:
+    async def gradient_on(self, x: Vector, draw: int, share: float, plus: Plus | None = None) -> Vector:
         """Compute the gradient on a client's mini-batch. That is no step of the run."""
         self._draw, self.share = draw, share
-        return await self.gradient(x, again=True)
+        return await self.gradient(x, again=True, plus=plus)
 
     @abstractmethod
     def first_buffers(self) -> Buffers:

@@ -16,7 +16,7 @@ from types import SimpleNamespace
 
 import torch
 
-from distsgd.algorithms.worker import Vector
+from distsgd.algorithms.worker import Plus, Vector
 from distsgd.runner.cluster.make import is_predictable
 from distsgd.runner.runs.files import Row, read_json, write_json
 from distsgd.runner.runs.folder import RunFolder
@@ -40,7 +40,7 @@ class CachedResult(NoGradients):
         recorded = self.losses.get((worker, draw + 1))
         return math.nan if recorded is None else recorded
 
-    def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int) -> Work:
+    def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int, plus: Plus | None = None) -> Work:
         loss = x.new_tensor(self.loss(ranks[0] // self.gpus_per_worker, draw))
         gradients = [loss] * len(ranks), [torch.zeros_like(x) for _ in ranks]
         return SimpleNamespace(result=lambda: gradients)

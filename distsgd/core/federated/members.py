@@ -7,7 +7,7 @@ from typing import Any
 from torch import Tensor
 
 from distsgd.algorithms.rounds import Federated
-from distsgd.algorithms.worker import Payload, Vector
+from distsgd.algorithms.worker import Payload, Plus, Vector
 from distsgd.core.federated.federation import Federation, Seated, decoded, encoded, floats_of
 from distsgd.core.federated.parts import Statistics
 from distsgd.core.federated.roster import Roster
@@ -22,10 +22,10 @@ class MemberClient(Seated):
 
     member: Any
 
-    def gradient(self, y: Vector, batch: int) -> Awaitable[Vector]:
+    def gradient(self, y: Vector, batch: int, plus: Plus | None = None) -> Awaitable[Vector]:
         draw = self.draw_of(batch)
         share = self.federation.roster.share(self.worker, draw)
-        return Composed(lambda: self.member.gradient_on(y, draw, share))
+        return Composed(lambda: self.member.gradient_on(y, draw, share, plus))
 
     def descend(self, y: Vector, g: Vector) -> Vector:
         x: Vector = self.member.descend(y, g)

@@ -12,7 +12,7 @@ from torch import Tensor
 from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.algorithms.compression.scattered import Scattered
-from distsgd.algorithms.worker import Group, Handle, LateStep, Payload, Vector
+from distsgd.algorithms.worker import Group, Handle, LateStep, Payload, Plus, Vector
 from distsgd.core.accounting import all_reduce_bytes
 from distsgd.core.elastic.buckets import SurvivingBuckets
 from distsgd.core.elastic.transport import ElasticTransport
@@ -21,6 +21,7 @@ from distsgd.core.real.driver import drive
 from distsgd.core.real.hand_over import hand_over
 from distsgd.core.real.worker import OWN_BUFFERS, GradientRequest, RealWorker
 from distsgd.runner.data.dataset import Batches
+from distsgd.runner.errors import RunFailedError
 from distsgd.runner.problems.optimizer import LocalOptimizer
 from distsgd.runner.problems.problem import Problem
 from distsgd.runner.runtimes.clients import Moves, WithClients
@@ -108,14 +109,19 @@ class ProcessWorker(WithClients, RealWorker):
 
     # -- computing -------------------------------------------------------------------------------------------------
 
-    def gradient_at(self, x: Vector, mean_over: Group | None, again: bool) -> GradientRequest:
-        return GradientRequest(x, lambda: self._gradient(x, mean_over, again))
+    def gradient_at(self, x: Vector, mean_over: Group | None, again: bool, plus: Plus | None) -> GradientRequest:
+        return GradientRequest(x, lambda: self._gradient(x, mean_over, again, plus))
 
-    def _gradient(self, x: Vector, mean_over: Group | None, again: bool) -> Vector:
+    def _gradient(self, x: Vector, mean_over: Group | None, again: bool, plus: Plus | None) -> Vector:
+        if plus and self.post is not None and self.mesh.per_worker > 1:
+            raise RunFailedError("an asynchronous method's gradient(x, plus=...) needs algorithm.worker=gpu")
         slot, draw = self.last_batch() if again else self.next_batch()
         number = draw if self.batch_queue is None else draw * self.size + slot
         self._order_followers(number, x)
-        return self._gradient_of(x, number, mean_over)
+        if plus is None:
+            return self._gradient_of(x, number, mean_over)
+        with self.problem.adding(plus):
+            return self._gradient_of(x, number, mean_over)
 
     def _gradient_of(self, x: Vector, number: int, mean_over: Group | None) -> Vector:
         started_s, start = 0.0 if self.modelled is None else self.clock.now(), self.clock.mark()

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 from torch import Tensor
 
-from distsgd.algorithms.worker import Group, Vector
+from distsgd.algorithms.worker import Group, Plus, Vector
 from distsgd.core.accounting import all_gather_bytes
 from distsgd.core.member import share_of
 from distsgd.core.torch_shortcuts import version
@@ -37,7 +37,7 @@ class Owner(Protocol):
     def cluster(self) -> Hardware: ...
     @property
     def is_paused(self) -> bool: ...
-    def begin_gradient(self, x: Vector, again: bool) -> tuple[Work, float]: ...
+    def begin_gradient(self, x: Vector, again: bool, plus: Plus | None) -> tuple[Work, float]: ...
     def measure(self, g: Vector) -> None: ...
     def join(self, kind: str, handle: ReducedGradient | Reduction, overlaps: bool = False) -> Collective: ...
 
@@ -45,17 +45,18 @@ class Owner(Protocol):
 class Gradient(Pending[Vector]):
     """The gradient of a worker with one GPU. It starts when it is awaited, and computes for `seconds`."""
 
-    __slots__ = ("again", "begun_s", "due_s", "paused_s", "seconds", "version", "work", "worker", "x")
+    __slots__ = ("again", "begun_s", "due_s", "paused_s", "plus", "seconds", "version", "work", "worker", "x")
 
-    def __init__(self, worker: Owner, x: Vector, again: bool) -> None:
+    def __init__(self, worker: Owner, x: Vector, again: bool, plus: Plus | None) -> None:
         super().__init__()
+        self.plus = plus
         self.worker, self.x, self.version, self.again = worker, x, version(x), again
         self.paused_s = 0.0  # the length of the pauses that are already counted as waiting
 
     def begin(self) -> None:
         refuse_changed(self.x, self.version)
         self.begun_s = self.worker.engine.now
-        self.work, self.seconds = self.worker.begin_gradient(self.x, self.again)
+        self.work, self.seconds = self.worker.begin_gradient(self.x, self.again, self.plus)
         self.go_on(self.seconds)
 
     def go_on(self, seconds: float) -> None:
@@ -121,8 +122,8 @@ class ReducedGradient(AveragedGradient):
 
     __slots__ = ("collective", "group")
 
-    def __init__(self, worker: Owner, x: Vector, again: bool, group: Group) -> None:
-        super().__init__(worker, x, again)
+    def __init__(self, worker: Owner, x: Vector, again: bool, plus: Plus | None, group: Group) -> None:
+        super().__init__(worker, x, again, plus)
         self.group = group
 
     def go_on(self, seconds: float) -> None:

@@ -21,7 +21,7 @@ import torch
 from torch import Tensor
 from torch.utils._pytree import tree_map_only
 
-from distsgd.algorithms.worker import Vector
+from distsgd.algorithms.worker import Plus, Vector
 from distsgd.core.member import Buffers
 from distsgd.core.torch_shortcuts import keep_shared
 from distsgd.runner.machine.shortage import lacks_memory
@@ -65,7 +65,7 @@ class GradientRequest:
     """A gradient that a worker has asked for. It has `work` unless it is replayed, or `loaded` from a checkpoint."""
 
     source: ResumableSource
-    arguments: tuple[Vector, Sequence[int], int, int]  # of `Source.begin`
+    arguments: tuple[Vector, Sequence[int], int, int, Plus | None]  # of `Source.begin`
     work: Work | None
     number: int
     loaded: Gradients | None = None
@@ -89,9 +89,9 @@ class ResumableSource(Source):
         self.losses_read: list[float] = []
         self._noise: Tensor | None = None
 
-    def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int) -> Work:
-        work = None if self.replayed else self.source.begin(x, ranks, slot, draw)
-        self.open[self.begun] = request = GradientRequest(self, (x, ranks, slot, draw), work, self.begun)
+    def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int, plus: Plus | None = None) -> Work:
+        work = None if self.replayed else self.source.begin(x, ranks, slot, draw, plus)
+        self.open[self.begun] = request = GradientRequest(self, (x, ranks, slot, draw, plus), work, self.begun)
         self.begun += 1
         return request
 
@@ -106,7 +106,7 @@ class ResumableSource(Source):
     def _result(self, request: GradientRequest) -> Gradients:
         if self.replayed is None:
             return request.loaded or request.work.result()  # type: ignore[union-attr]
-        x, ranks, _, _ = request.arguments
+        x, ranks, *_ = request.arguments
         if self._noise is None:  # zeros would make a method divide by zero
             self._noise = (1e-3 * torch.randn(x.shape, generator=torch.Generator())).to(x)
         return [self.replayed["loss"].to(x.device, copy=True) for _ in ranks], [self._noise.clone() for _ in ranks]

@@ -16,7 +16,7 @@ from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import Compression
 from distsgd.algorithms.topology import Graph
-from distsgd.algorithms.worker import Group, Handle, Layer, Payload, Vector
+from distsgd.algorithms.worker import Group, Handle, Layer, Payload, Plus, Vector
 from distsgd.core.handles import Ready, then
 from distsgd.core.member import BatchQueue, Buffers, S, share_of
 from distsgd.core.torch_shortcuts import is_untouched
@@ -179,15 +179,15 @@ class VirtualWorker(WithClients):
         has_batch = self.step < self.draws if self.batch_queue is None else self.reserve_batch()
         return TRUE if has_batch else FALSE
 
-    def gradient_at(self, x: Vector, mean_over: Group | None, again: bool) -> Gradient:
+    def gradient_at(self, x: Vector, mean_over: Group | None, again: bool, plus: Plus | None) -> Gradient:
         if mean_over is not None and len(mean_over.ranks) > 1:
-            return ReducedGradient(self, x, again, mean_over)
-        return Gradient(self, x, again) if self.cluster.gpus_per_worker == 1 else AveragedGradient(self, x, again)
+            return ReducedGradient(self, x, again, plus, mean_over)
+        return (Gradient if self.cluster.gpus_per_worker == 1 else AveragedGradient)(self, x, again, plus)
 
-    def begin_gradient(self, x: Vector, again: bool) -> tuple[Work, float]:
+    def begin_gradient(self, x: Vector, again: bool, plus: Plus | None) -> tuple[Work, float]:
         """Start computing on a mini-batch. Return the computation and its duration in virtual seconds."""
         slot, draw = self.last_batch() if again else self.next_batch()
-        work = self.cluster.source.begin(x, self.processes, slot, draw)
+        work = self.cluster.source.begin(x, self.processes, slot, draw, plus)
         seconds = self.share * self.cluster.seconds_of(self.rank, draw if self.batch_queue is None else self.gradients)
         return work, seconds + self.codec.left_s if self.codec else seconds
 

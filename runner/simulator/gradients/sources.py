@@ -13,11 +13,11 @@ from typing import Any, Protocol
 
 from torch import Tensor
 
-from distsgd.algorithms.worker import Layer, Vector
+from distsgd.algorithms.worker import Layer, Plus, Vector
 from distsgd.core.member import Buffers
 from distsgd.core.stand_in import STAND_IN
 from distsgd.core.torch_shortcuts import keep_shared
-from distsgd.core.vectors import as_it_is
+from distsgd.core.vectors import as_it_is, snapshot
 from distsgd.runner.data.dataset import Batches
 from distsgd.runner.problems.problem import copied
 from distsgd.runner.simulator.gradients.backend import Backend
@@ -35,12 +35,9 @@ class Work(Protocol):
 class Source:
     """Computes gradients for virtual workers. The defaults suit a source without state."""
 
-    def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int) -> Work:
+    def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int, plus: Plus | None = None) -> Work:
         """Request a gradient at x on each GPU in `ranks`, for mini-batch number `draw` of worker `slot`."""
         raise NotImplementedError
-
-    def add(self, work: Work, plus: tuple[Any, ...]) -> None:
-        """Add a method's term to the loss of a gradient that has just been requested."""
 
     def forget(self, ranks: Sequence[int]) -> None:
         """Cancel the requests of these ranks."""
@@ -59,7 +56,7 @@ UNKNOWN_LAYERS = [Layer(f"layer {place}", (100,), slice(100 * place, 100 * place
 class NoGradients(Source):
     """The source for timing-only runs."""
 
-    def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int) -> Work:
+    def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int, plus: Plus | None = None) -> Work:
         return self
 
     def result(self) -> Gradients:
@@ -72,7 +69,7 @@ class Echo(Source):
 
     x: Any = None
 
-    def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int) -> Work:
+    def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int, plus: Plus | None = None) -> Work:
         return Echo(x)
 
     def result(self) -> Gradients:
@@ -87,7 +84,7 @@ class _Job:
     process: Process
     draw: int
     done: tuple[Tensor, Vector] | None = None
-    plus: tuple[Any, ...] | None = None
+    plus: Plus | None = None
 
 
 @dataclass(slots=True)
@@ -112,18 +109,14 @@ class Pool(Source):
         self.replicas, self.batches, self.backend = replicas, batches, backend
         self.waiting: list[_Job] = []
 
-    def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int) -> Work:
+    def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int, plus: Plus | None = None) -> Work:
         jobs = []
         for lane, rank in enumerate(ranks):
             own = x if len(ranks) == 1 else as_it_is(x)  # two threads must not read the same tensor
             process = Process(self.replicas, rank, self.batches[slot * len(ranks) + lane], (slot, lane))
-            jobs.append(_Job(own, process, draw))
+            jobs.append(_Job(own, process, draw, plus=plus and snapshot(plus)))
         self.waiting += jobs
         return _WorkerJobs(self, jobs)
-
-    def add(self, work: Any, plus: tuple[Any, ...]) -> None:
-        for job in work.jobs:
-            job.plus = tuple(as_it_is(each) if isinstance(each, Tensor) else each for each in plus)
 
     def forget(self, ranks: Sequence[int]) -> None:
         self.waiting = [job for job in self.waiting if job.process.rank not in ranks]

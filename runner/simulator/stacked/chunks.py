@@ -11,7 +11,9 @@ from distsgd.runner.machine.devices import on_device
 from distsgd.runner.problems.optimizer import LocalOptimizer
 from distsgd.runner.runtimes.metrics import norm_of
 from distsgd.runner.simulator.gradients.backend import Backend, store
+from distsgd.runner.simulator.gradients.loop import Loop
 from distsgd.runner.simulator.gradients.team import Process, Team
+from distsgd.runner.simulator.stacked.rows import NotStackableError
 from distsgd.runner.simulator.stacked.run_state import RunState
 
 Measured = Callable[[int], bool]  # whether an evaluation shows the gradient of a step
@@ -42,7 +44,9 @@ class Chunk:
         self.rows = slice(first_row, first_row + len(processes) // lanes)
         self._scale: tuple[list[float], Tensor] | None = None
 
-    def gradients(self, x: Tensor, draw: int, out: Tensor, scale: Tensor | None = None) -> Tensor:
+    def gradients(
+        self, x: Tensor, draw: int, out: Tensor, scale: Tensor | None = None, plus: Sequence[Any] = ()
+    ) -> Tensor:
         """Return the losses. Write the gradients to `out`, or with `scale` add a multiple of each."""
         backend, team = self.backend, self.team
         if backend is None:
@@ -50,6 +54,13 @@ class Chunk:
             if scale is None:
                 out.zero_()
             return x.new_tensor([known(each.owner[0], draw) for each in team.processes[:: team.lanes]])
+        if plus:
+            term, *others = plus
+            rows = [
+                (_of_one_worker(term), *(each[row] for each in others))
+                for row in range(self.rows.start, self.rows.stop)
+            ]
+            backend = Loop([each for each in rows for _ in range(team.lanes)])
         if not self.is_measured(draw + 1):
             return backend.gradients(x, team, draw, out, scale)
         is_repeated = scale is not None and backend.fuses_steps  # so that evaluating changes no bit of the step
@@ -77,6 +88,20 @@ class Chunk:
             column = on_device(torch.tensor(rates, dtype=like.dtype), like.device)
             self._scale = rates, column.repeat_interleave(len(like) // len(rates))
         return self._scale[1]
+
+
+def _of_one_worker(term: Callable[..., Any]) -> Callable[..., Any]:
+    """A term that has captured one of the method's vectors would read those of all workers."""
+
+    def call(*arguments: Any) -> Any:
+        try:
+            return term(*arguments)
+        except RuntimeError as error:
+            if "vmap" not in str(error):
+                raise
+            raise NotStackableError("the method's term of the loss reads a vector of its own") from error
+
+    return call
 
 
 def chunks_of(run_states: Sequence[RunState], backend: Backend | None, is_measured: Measured) -> list[Chunk]:

@@ -9,13 +9,15 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.rounds import Direction
-from distsgd.algorithms.worker import Vector
+from distsgd.algorithms.worker import Plus, Vector
 from distsgd.core.federated.federation import Seated, floats_of
 from distsgd.core.federated.parts import Statistics
+from distsgd.core.member import checked_plus
 from distsgd.core.torch_shortcuts import copy_all
 from distsgd.runner.problems.optimizer import LocalOptimizer, clipping_factor
 from distsgd.runner.runtimes.metrics import Values, checked
 from distsgd.runner.simulator.gradients.backend import Backend
+from distsgd.runner.simulator.gradients.loop import Loop
 from distsgd.runner.simulator.gradients.team import Process, Team
 from distsgd.runner.simulator.stacked.padded import Padded
 from distsgd.runner.simulator.stacked.run_state import RunState
@@ -31,6 +33,7 @@ class Job:
     trains: bool = False
     direction: Direction | None = None
     only: Tensor | None = None
+    plus: Plus | None = None
 
     def __await__(self) -> Generator[Job, Vector, Vector]:
         return (yield self)
@@ -87,12 +90,16 @@ class Places:
     def _team(self, jobs: Sequence[Job]) -> Team:
         return Team([each for job in jobs for each in self.processes[job.client.worker]], self.lanes)
 
+    def _backend(self, jobs: Sequence[Job]) -> Backend:
+        has_terms = any(job.plus for job in jobs)
+        return Loop([job.plus for job in jobs for _ in range(self.lanes)]) if has_terms else self.backend
+
     def _serve(self, jobs: list[Job]) -> list[Vector]:
         ys = torch.stack([job.y for job in jobs])
         if jobs[0].trains:
             return self._trained(jobs, ys)
         draws = [job.draws[0] for job in jobs for _ in range(self.lanes)]
-        losses = self.backend.gradients(ys, self._team(jobs), draws, g := torch.empty_like(ys))
+        losses = self._backend(jobs).gradients(ys, self._team(jobs), draws, g := torch.empty_like(ys))
         for job, loss in zip(jobs, losses, strict=True):
             self.losses[job.client.worker] = loss
         return [each.clone() for each in g]  # a client may keep one, and a view would hold all
@@ -104,14 +111,14 @@ class Places:
         is_fused = self.run.is_plain and all(job.direction is None and job.only is None for job in jobs)
         scale, g = (ys.new_full((len(ys),), -optimizer.lr), ys) if is_fused else (None, torch.empty_like(ys))
         team, left = self._team(jobs), [*jobs]
-        padded = self._padded
+        padded = None if any(job.plus for job in jobs) else self._padded
         batches = padded.batches([job.client.worker for job in jobs], [job.draws for job in jobs]) if padded else None
         for step in range(len(jobs[0].draws)):
             if padded and batches:
                 losses = padded.gradients(ys, next(batches), g, scale)
             else:
                 draws = [job.draws[step] for job in left for _ in range(self.lanes)]
-                losses = self.backend.gradients(ys, team, draws, g, scale)
+                losses = self._backend(left).gradients(ys, team, draws, g, scale)
             if not is_fused:
                 self._step(left, owner, ys, g)
             while left and len(left[-1].draws) == step + 1:
@@ -143,21 +150,27 @@ class StackedClient(Seated):
     places: Places
     draws: list[int]
 
-    def gradient(self, y: Vector, batch: int) -> Job:
+    def gradient(self, y: Vector, batch: int, plus: Plus | None = None) -> Job:
         self.draws.append(draw := self.draw_of(batch))
-        return Job(self, y, range(draw, draw + 1))
+        return Job(self, y, range(draw, draw + 1), plus=checked_plus(plus))
 
     async def train(
-        self, y: Vector, direction: Direction | None = None, *, only: Tensor | None = None, **length: int | None
+        self,
+        y: Vector,
+        direction: Direction | None = None,
+        *,
+        only: Tensor | None = None,
+        plus: Plus | None = None,
+        **length: int | None,
     ) -> Vector:
         if self.keeps_momentum or not self.places.run.joins_rows:
-            return await super().train(y, direction, only=only, **length)
+            return await super().train(y, direction, only=only, plus=plus, **length)
         self.forget()
         if not (batches := self.batches(**length)):
             return y
         draws = range(first := self.draw_of(batches[0]), first + len(batches))
         self.draws += draws
-        return await Job(self, y, draws, True, direction, only)
+        return await Job(self, y, draws, True, direction, only, checked_plus(plus))
 
     def descend(self, y: Vector, g: Vector) -> Vector:
         return self.places.descend(self.worker, y.clone(), g)

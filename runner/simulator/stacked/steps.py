@@ -51,15 +51,15 @@ class Steps:
         self.chunks = chunks_of(run_states, backend, is_measured)
         self.losses = self.first.replicas.problem.x0.new_zeros(0)  # of the last gradients
 
-    def gradient(self, g: Tensor | Deferred) -> Tensor:
-        """Return a gradient as a matrix."""
+    def gradient(self, g: Tensor | Deferred, plus: Sequence[Any] = ()) -> Tensor:
+        """Return a gradient as a matrix. The other models of `plus` are matrices too."""
         if isinstance(g, Tensor):
             return g.contiguous()
         if g.value is None:
             g.use()
             x = g.x.contiguous()
             g.value = out = torch.empty_like(x)
-            self._with_losses(lambda chunk: chunk.gradients(x[chunk.rows], g.draw, out[chunk.rows]))
+            self._with_losses(lambda chunk: chunk.gradients(x[chunk.rows], g.draw, out[chunk.rows], plus=plus))
         return g.value
 
     def norms(self) -> Tensor | None:

@@ -11,11 +11,11 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.topology import Graph, Mixing
-from distsgd.algorithms.worker import Group, LateStep, Payload
+from distsgd.algorithms.worker import Group, LateStep, Payload, Plus
 from distsgd.core.federated.roster import Roster
 from distsgd.core.handles import Ready
 from distsgd.core.layers import placed
-from distsgd.core.member import GRADIENTS, NO_BATCH_YET, Client
+from distsgd.core.member import GRADIENTS, NO_BATCH_YET, Client, checked_plus
 from distsgd.core.seeds import stream_seed
 from distsgd.core.torch_shortcuts import version
 from distsgd.core.vectors import refuse_changed
@@ -229,8 +229,8 @@ class StackedWorker:
             handle.number = None
         call: tuple[Any, ...] = handle.kind, *matrices(handle.terms, self.rows)
         match call:
-            case "gradient" | "again" as kind, x, size:
-                value = vectors(self._gradient(x, size, kind == "again"))
+            case "gradient" | "again" as kind, x, size, *plus:
+                value = vectors(self._gradient(x, size, kind == "again", plus))
             case "mix", x, number:
                 mixed = self._gossip(number).mixed
                 value = vectors(tuple(map(mixed, x)) if isinstance(x, tuple) else mixed(x))
@@ -252,12 +252,14 @@ class StackedWorker:
     # -- gradients and steps ---------------------------------------------------------------------------------------
 
     @on_matrices
-    def gradient(self, x: Tensor, mean_over: Group | None = None, *, again: bool = False) -> Started:
+    def gradient(
+        self, x: Tensor, mean_over: Group | None = None, *, again: bool = False, plus: Plus | None = None
+    ) -> Started:
         size = None if mean_over is None else self._size_of(mean_over)
         kind = "again" if again else "gradient"
-        return self._start((kind, size), kind, x, size, reads=[x])
+        return self._start((kind, size), kind, x, size, *checked_plus(plus) or (), reads=[x])
 
-    def _gradient(self, x: Tensor, size: int | None, again: bool) -> Tensor | Deferred:
+    def _gradient(self, x: Tensor, size: int | None, again: bool, plus: Sequence[Any]) -> Tensor | Deferred:
         self._settle_gradient()
         if not again:
             self._change_clients()
@@ -269,9 +271,9 @@ class StackedWorker:
         else:
             raise NotStackableError(NO_BATCH_YET)
         self._deferred = Deferred(x, self.progress - 1, version(x))
-        if size is None and self.plan.defers:
+        if size is None and self.plan.defers and not plus:
             return self._deferred
-        g = self.steps.gradient(self._deferred)
+        g = self.steps.gradient(self._deferred, plus)
         if size is None:
             return g
         if self.needs_since:

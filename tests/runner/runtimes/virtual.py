@@ -11,7 +11,7 @@ from typing import Any
 import torch
 from harness import configure
 
-from distsgd.algorithms.worker import Vector
+from distsgd.algorithms.worker import Plus, Vector
 from distsgd.runner.settings.config import select
 from distsgd.runner.settings.schema import Config
 from distsgd.runner.simulator.events.simulation import Simulation
@@ -73,7 +73,7 @@ class Played:
 
     # This object also acts as the gradient source. It records each request and forwards it to the real source.
 
-    def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int) -> Work:
+    def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int, plus: Plus | None = None) -> Work:
         self.asked.append((self.simulation.cluster.engine.now, slot, draw, x))
         return self.simulation.source.begin(x, ranks, slot, draw)
 
