@@ -146,6 +146,6 @@ class Pool(Source):
     def _drain(self, queue: deque[list[_Job] | None]) -> None:
         while jobs := queue.popleft():
             team, draws = Team([job.process for job in jobs]), [job.draw for job in jobs]
-            backend = Loop([job.plus for job in jobs]) if any(job.plus for job in jobs) else self.backend
+            backend = Loop.adding(team, [job.plus for job in jobs]) if any(job.plus for job in jobs) else self.backend
             for job, done in zip(jobs, backend.separately([job.x for job in jobs], team, draws), strict=True):
                 job.done = done

@@ -60,7 +60,7 @@ class Chunk:
                 (_of_one_worker(term), *(each[row] for each in others))
                 for row in range(self.rows.start, self.rows.stop)
             ]
-            backend = Loop([each for each in rows for _ in range(team.lanes)])
+            backend = Loop.adding(team, rows)
         if not self.is_measured(draw + 1):
             return backend.gradients(x, team, draw, out, scale)
         is_repeated = scale is not None and backend.fuses_steps  # so that evaluating changes no bit of the step

@@ -92,7 +92,7 @@ class Places:
 
     def _backend(self, jobs: Sequence[Job]) -> Backend:
         has_terms = any(job.plus for job in jobs)
-        return Loop([job.plus for job in jobs for _ in range(self.lanes)]) if has_terms else self.backend
+        return Loop.adding(self._team(jobs), [job.plus for job in jobs]) if has_terms else self.backend
 
     def _serve(self, jobs: list[Job]) -> list[Vector]:
         ys = torch.stack([job.y for job in jobs])
