@@ -24,7 +24,7 @@ from distsgd.runner.claims.checks import CHECKS, Check
 from distsgd.runner.claims.evidence import Evidence
 from distsgd.runner.claims.outcomes import outcome_of, spanned
 from distsgd.runner.claims.register import evidence_of, published
-from distsgd.runner.claims.systems import LABELS
+from distsgd.runner.claims.systems import LABELS, SGP_INFINIBAND
 from distsgd.runner.cluster import make
 from distsgd.runner.planning.clock import with_bandwidth
 from distsgd.runner.report import maps
@@ -47,7 +47,7 @@ def config_of(run: Run) -> Config:
 
 def is_reference(config: Config) -> bool:
     """Return whether a run has links of its own, as the InfiniBand that SGP's Ethernet is compared with."""
-    return "cluster.inter.bandwidth" in config.typed
+    return "cluster.inter.bandwidth" in config.typed or config.choices["cluster"] == SGP_INFINIBAND["cluster"]
 
 
 @cache

@@ -5,5 +5,6 @@ defaults:
 
 reduction: recursive_doubling
 add_bandwidth: 9.4e+8      # the CPU adds each vector before the next round; calibrated on the paper's AllReduce on 4 and 8 nodes
+host_bandwidth: 1.25e+9    # 82 ms for ResNet-50: our estimate for the copies, and for joining it into one vector
 inter:
   efficiency: 0.956        # what TCP's headers leave

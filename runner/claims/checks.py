@@ -30,7 +30,6 @@ class Check:
         return [*dict.fromkeys(replace(each, system=key) if each.assumption else each for key, each in found)]
 
 
-_JIN_ELSEWHERE = "gossip/error_against_time gossip/assumptions gossip/nccl"
 _HIER_AVG = "hier_avg/trial hier_avg/confirmation hier_avg/systems hier_avg/time_per_iteration"
 CHECKS = {
     "sgp-speed": Check(
@@ -57,32 +56,45 @@ CHECKS = {
     ),
     "sgp-accuracy": Check("sgp/trial sgp/accuracy", sgp.accuracy),
     "sgp-small": Check("sgp/trial sgp/accuracy", sgp.small),
+    "sgp-peers": Check("sgp/peers", sgp.peers),
+    "sgp-overlap": Check(
+        "sgp/overlap sgp/systems",
+        sgp.overlap,
+        systems=systems.SGP,
+        explanation="Overlap hides a message only as far as a gradient takes longer. AD-PSGD waits for no message.",
+    ),
+    "sgp-budget": Check(
+        "sgp/time_budget sgp/systems",
+        sgp.budget,
+        systems=systems.SGP,
+        explanation="Three times the epochs fit into AllReduce's time only where an iteration is three times as fast.",
+    ),
+    "sgp-consensus": Check("sgp/consensus", sgp.consensus),
     "jin-small": Check(
-        f"gossip/trial {_JIN_ELSEWHERE}",
+        "gossip/error_against_time",
         gossip.small,
         systems=systems.GOSSIP,
-        sizes=gossip.SIZES[:-1],
-        explanation="The claim names both kinds of method. Gossip skips the all-reduce, and bears a higher learning "
-        "rate than AllReduce on 8 and 16 nodes. Elastic averaging learns less on more nodes. On 32 nodes, one of "
-        "AllReduce's kept runs never learned.",
+        sizes=gossip.SMALL,
+        explanation="On our ideal links, skipping the all-reduce saves little time. The paper does not give its times.",
     ),
     "jin-large": Check(
-        f"gossip/systems {_JIN_ELSEWHERE}",
+        "gossip/error_against_time",
         gossip.large,
         systems=systems.GOSSIP,
-        sizes=gossip.SIZES,
-        explanation="With a fixed global batch, all-reduce learns the same on any number of nodes; the others do not.",
+        sizes=gossip.LARGE,
+        explanation="The global batch grows with the nodes, so both methods take fewer steps on more of them.",
     ),
+    "jin-elastic": Check("gossip/error_against_time", gossip.elastic),
     "jin-failures": Check(
         "gossip/system_times gossip/failures gossip/clusters",
         gossip.failures,
-        systems=systems.GOSSIP,
+        systems=systems.GOSSIP_TIMES,
         explanation="Gossip does not wait for a slow worker, though that worker still needs longer for a fixed quota.",
     ),
     "jin-server": Check(
         "gossip/system_times gossip/contention gossip/clusters",
         gossip.server,
-        systems=systems.GOSSIP,
+        systems=systems.GOSSIP_TIMES,
         explanation="If workers communicate at every step, all their models pass through the server's one link.",
     ),
     "hier-k2": Check(
@@ -152,8 +164,13 @@ REAL_RUNS = {
     "sgp-latency": RealRuns(why_none=_TWICE.format("two networks", "sgp/slow_nodes")),
     "sgp-accuracy": _trained("sgp/accuracy", f"{_PLAIN_SGP} --where nodes=32"),
     "sgp-small": _trained("sgp/accuracy", f"seed=0,1,2,3,4,5,6,7 {_PLAIN_SGP} --where nodes=4,8"),
+    "sgp-peers": _trained("sgp/peers", f"{_SEEDS} algorithm=sgp,allreduce_then_sgp --where nodes=32"),
+    "sgp-overlap": _trained("sgp/overlap", f"{_SEEDS} algorithm=sgp,osgp,adpsgd"),
+    "sgp-budget": _trained("sgp/time_budget", f"{_SEEDS} algorithm=allreduce,sgp,osgp"),
+    "sgp-consensus": _trained("sgp/consensus", _SEEDS),
     "jin-small": _trained("gossip/error_against_time", "--where nodes=8,16,32"),
-    "jin-large": _trained("gossip/error_against_time", "--where nodes=128"),
+    "jin-large": _trained("gossip/error_against_time", "--where nodes=32,64,128"),
+    "jin-elastic": _trained("gossip/error_against_time", "--where nodes=16"),
     "jin-failures": RealRuns(why_none=_TWICE.format("healthy nodes with a set that has a slow one", "gossip/failures")),
     "jin-server": _timed("gossip/contention", "--where nodes=8,128"),
     "hier-k2": _trained("hier_avg/K2", f"{_RESNET} --where algorithm.K2=8,32"),

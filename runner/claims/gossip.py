@@ -1,14 +1,13 @@
-"""The claims of Jin et al. 2016 (arXiv 1611.04581)."""
+"""The claims of Jin et al. 2016 (arXiv 1611.04581), and our own tests of its motives: `server` and `failures`."""
 
 import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
-from distsgd.runner.claims.answers import Answer, Effect, longer, positive, under_each_cost
+from distsgd.runner.claims.answers import Answer, Effect, listed, longer, positive, under_each_cost
 from distsgd.runner.claims.assumptions import (
     CLUSTERS,
-    GPU_ALONE,
     IDEAL,
     LINKS,
     NCCL,
@@ -16,22 +15,25 @@ from distsgd.runner.claims.assumptions import (
     NOISE,
     OVERLAP,
     SLEEPING,
-    STRAGGLER,
-    SYSTEM_OF_2019,
     Conditions,
     Named,
 )
 from distsgd.runner.claims.evidence import Evidence, Values, by_seed
 from distsgd.runner.claims.paired import higher
-from distsgd.runner.claims.plateau import LONG, SHORT, on_plateau
+from distsgd.runner.claims.systems import GOSSIP, PAPER
 
-FEW, SEVERAL, MANY = 8, 32, 128
-SIZES = (FEW, 16, SEVERAL, MANY)
-ASYNCHRONOUS = ("easgd", "gossip_pull", "gossip_push")
-TRAINED_ON = {  # asynchronous methods learn differently on each cluster, and with each cost
-    SYSTEM_OF_2019: NO_OVERLAP | OVERLAP | LINKS | STRAGGLER,
-    GPU_ALONE: NO_OVERLAP | OVERLAP | NCCL,
+FEW, MANY = 8, 128
+SMALL, LARGE = (FEW, 16, 32), (32, 64, MANY)  # the numbers of nodes in the two claims
+METHODS: Named = {
+    "allreduce": {"algorithm": "allreduce"},
+    "elastic (tau=1)": {"algorithm": "eamsgd", "algorithm__tau": 1},
+    "elastic (tau=10)": {"algorithm": "eamsgd", "algorithm__tau": 10},
+    "push": {"algorithm": "gossip_push"},
+    "pull": {"algorithm": "gossip_pull"},
 }
+LEADING = {FEW: ["elastic (tau=10)"], 16: ["push", "elastic (tau=10)"], 32: ["pull"]}  # the fastest first
+AT_FIRST_RATE = 1 / 3  # of a run
+TRAINED: Conditions = {"problem": "supervised", "dataset__train_samples": 30720}  # by gossip/error_against_time
 OWN: Conditions = {"sampling": "shard_with_replacement"}
 SHARED: Conditions = {"sampling": "global_batches"}
 SHARING: Named = {f"own mini-batches, {name}": cluster for name, cluster in NO_OVERLAP.items()} | {
@@ -106,39 +108,59 @@ def _slowdown(evidence: Evidence, fault: str, where: str, cluster: Conditions, m
     return Answer(positive(more), longer(factors), len(more), fault, where, effects=effects)
 
 
-def _ahead(
-    evidence: Evidence, pairs: Sequence[tuple[str, str]], cases: Named | None, sizes: Sequence[int], runs: Conditions
-) -> Iterator[Answer]:
-    """Test whether the top-1 curve over time of each pair's first method is above that of its second."""
-    clusters = cases or TRAINED_ON[evidence.cost]
-    for pair, (assumption, cluster), nodes in itertools.product(pairs, clusters.items(), sizes):
-        sides = {name: runs | _method(name, cluster) | {"nodes": nodes} for name in pair}
-        seconds = min(min(evidence.measured("training_time_s", **side).of.values()) for side in sides.values())
-        heights = {name: evidence.height_until(seconds, **side) for name, side in sides.items()}
-        part = f"{' against '.join(pair)}, {nodes} nodes"
-        answers = [higher(heights, part, assumption)]
-        if runs == LONG:
-            answers.append(on_plateau(evidence, sides, part, assumption, seconds))
-        yield from (replace(each, numbers=f"{seconds:.1f} s: {each.numbers}") for each in answers)
+def _trained(name: str, nodes: int, system: Conditions) -> Conditions:
+    """Select the runs of a method. Only allreduce can overlap communication with the backward pass."""
+    wanted = TRAINED | METHODS[name] | system | {"nodes": nodes}
+    return {key: value for key, value in wanted.items() if name == "allreduce" or key != "cost__overlap_backward"}
 
 
-@under_each_cost
-def small(evidence: Evidence, cases: Named | None = None, sizes: Sequence[int] = SIZES[:-1]) -> Iterator[Answer]:
-    """At 8, 16 and 32 nodes, each asynchronous method has a higher top-1 than allreduce, averaged over the same time.
+def _ahead(evidence: Evidence, pair: Sequence[str], nodes: int, system: Conditions, assumption: str) -> Answer:
+    """Test whether the first method has the higher top-1 over time, until the rate of either drops."""
+    sides = {name: _trained(name, nodes, system) for name in pair}
+    whole_s = min(min(evidence.measured("training_time_s", **side).of.values()) for side in sides.values())
+    heights = {name: evidence.height_until(AT_FIRST_RATE * whole_s, **side) for name, side in sides.items()}
+    answer = higher(heights, f"{' against '.join(pair)}, {nodes} nodes", assumption)
+    return replace(answer, numbers=f"{AT_FIRST_RATE * whole_s:.1f} s: {answer.numbers}")
 
-    That time ends when the faster of the two finishes. A convolutional network trains for 1,000 steps. Notes on the
-    paper restrict the claim to a large step size, so each method keeps its own tuned learning rate throughout. The last
-    quarter is shown too. Other clusters are tried only with an MLP and 240 steps.
+
+def small(evidence: Evidence, cases: Named | None = None, sizes: Sequence[int] = SMALL) -> Iterator[Answer]:
+    """Until the rate first drops, the paper's leading methods have a higher top-1 than allreduce, averaged over time.
+
+    They are elastic averaging with tau=10 on 8 and 16 nodes, push on 16, and pull on 32. The paper's ranking of elastic
+    averaging and push is shown too. An MLP trains for 12 epochs, and all methods have one learning rate.
     """
-    pairs = [(name, "allreduce") for name in ASYNCHRONOUS]
-    return _ahead(evidence, pairs, cases, sizes, LONG if cases else SHORT)
+    for (assumption, system), nodes in itertools.product((cases or {}).items(), sizes):
+        for name in LEADING[nodes]:
+            yield _ahead(evidence, (name, "allreduce"), nodes, system, assumption)
+        if ranking := {FEW: ["elastic (tau=10)", "push"], 16: LEADING[16]}.get(nodes):
+            yield replace(_ahead(evidence, ranking, nodes, system, assumption), beside=True)
 
 
-@under_each_cost
-def large(evidence: Evidence, cases: Named | None = None, sizes: Sequence[int] = (MANY,)) -> Iterator[Answer]:
-    """At 128 nodes, allreduce has a higher top-1 than each asynchronous method, averaged over the same time.
+def large(evidence: Evidence, cases: Named | None = None, sizes: Sequence[int] = LARGE) -> Iterator[Answer]:
+    """At 32, 64 and 128 nodes, allreduce ends with a higher top-1 than pull, after the rate has dropped twice.
 
-    That time ends when the faster of the two finishes. An MLP trains for 240 steps, and each method uses its own tuned
-    learning rate.
+    The paper also finds that pull has shorter iterations, which is shown too. An MLP trains for 12 epochs, and both
+    methods have one learning rate.
     """
-    return _ahead(evidence, [("allreduce", name) for name in ASYNCHRONOUS], cases, sizes, SHORT)
+    for (assumption, system), nodes in itertools.product((cases or {}).items(), sizes):
+        sides = {name: _trained(name, nodes, system) for name in ("allreduce", "pull")}
+        top1 = {name: evidence.measured("top1", **side) for name, side in sides.items()}
+        yield higher(top1, f"{nodes} nodes", assumption)
+        times = {name: evidence.measured("iteration_time_s", **side) for name, side in sides.items()}
+        saved = (times["allreduce"] - times["pull"]).of.values()
+        part, numbers = f"{nodes} nodes, pull has shorter iterations", listed(times, ".1f", 1000, "ms")
+        yield Answer(positive(saved), numbers, len(saved), part, assumption, beside=True)
+
+
+def elastic(evidence: Evidence) -> Iterator[Answer]:
+    """At 16 nodes, elastic averaging with tau=1 and 10 ends with a higher validation loss than allreduce and push.
+
+    An MLP trains for 12 epochs on the paper's system, and all methods have one learning rate.
+    """
+    [system] = GOSSIP[PAPER].cases.values()
+    for pair in itertools.product(("elastic (tau=1)", "elastic (tau=10)"), ("allreduce", "push")):
+        losses = {name: evidence.measured("loss", **_trained(name, 16, system)) for name in pair}
+        excess = losses[pair[0]] - losses[pair[1]]
+        effects = (Effect.of("the loss is {} higher", excess, digits=3),)
+        numbers, part = listed(losses, ".3f"), " against ".join(pair)
+        yield Answer(positive(excess.of.values()), numbers, len(excess.of), part, effects=effects)

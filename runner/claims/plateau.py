@@ -9,7 +9,7 @@ from distsgd.runner.claims.assumptions import Conditions
 from distsgd.runner.claims.evidence import Evidence, Values
 from distsgd.runner.claims.paired import higher
 
-LONG: Conditions = {"problem": "supervised", "model": "strided_cnn"}  # the trials of Jin et al. and SASGD
+LONG: Conditions = {"problem": "supervised", "model": "strided_cnn"}  # the trial of SASGD
 NORMALISED: Conditions = {"problem": "supervised", "model": "strided_cnn_bn"}  # those of SGP and Hier-AVG
 SHORT: Conditions = {"problem": "supervised", "model": "mlp"}
 LEVEL = 0.005  # a curve has levelled off if its last quarter gains less top-1 than this over the third
@@ -17,15 +17,10 @@ LEVEL = 0.005  # a curve has levelled off if its last quarter gains less top-1 t
 Height = Callable[[float], Values]  # the mean top-1 over this first part of a run
 
 
-def on_plateau(
-    evidence: Evidence, sides: dict[str, Conditions], part: str, assumption: str, seconds: float | None = None
-) -> Answer:
-    """Compare the top-1 in the last quarter of the runs, or of their first `seconds`. The answer does not count."""
-
-    def height(side: Conditions, until: float) -> Values:
-        return evidence.height(until, **side) if seconds is None else evidence.height_until(until * seconds, **side)
-
-    answer = higher({name: quarter(partial(height, side), 4) for name, side in sides.items()}, part, assumption)
+def on_plateau(evidence: Evidence, sides: dict[str, Conditions], part: str, assumption: str) -> Answer:
+    """Compare the top-1 in the last quarter of the runs. The answer does not count."""
+    ends = {name: quarter(partial(evidence.height, **side), 4) for name, side in sides.items()}
+    answer = higher(ends, part, assumption)
     gains = {name: last_gain(partial(evidence.height, **side)) for name, side in sides.items()}
     rising = [f"{name} still gains {100 * gain:.2f} points" for name, gain in gains.items() if gain >= LEVEL]
     numbers = f"{answer.numbers}; {', '.join(rising) or 'both have levelled off'}"

@@ -9,13 +9,15 @@ from pathlib import Path
 from typing import Any
 
 from distsgd.runner.claims import diloco, sgp, systems
-from distsgd.runner.claims.assumptions import SYSTEM_OF_2019, Named
+from distsgd.runner.claims.assumptions import SYSTEM_OF_2019, Conditions, Named
 from distsgd.runner.claims.evidence import Evidence, Values
 from distsgd.runner.errors import MissingRunsError
 from distsgd.runner.report.formats import Cell, Column, Table
-from distsgd.runner.report.published import SHOWN, rows
+from distsgd.runner.report.published import INFINIBAND, SHOWN, rows
 from distsgd.runner.request import catalogue
 from distsgd.runner.request.file_format import ON_A_CLUSTER
+from distsgd.runner.runs import configured
+from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.studies.deviations import IMAGENET
 from distsgd.runner.studies.setups import ClusterRuns
 from distsgd.runner.studies.study_runs import deviation_notes, runs_of
@@ -27,11 +29,19 @@ COLUMNS = ("what", "published", "measured", "difference", "source")
 DATASETS = {"CIFAR-10": "cifar10", "ImageNet": "imagenet"}
 WITH_SLOWMO = {"local_sgd": "slowmo", "sgp": "slowmo_sgp", "osgp": "slowmo_osgp"}
 SGP_RUNS: Named = {  # by their names in sgp.csv
-    "allreduce": {"algorithm": "allreduce"},
-    "sgp": {"algorithm": "sgp", "algorithm__overlap": 0, "topology": "one_peer_exponential"},
-    "sgp (2 peers)": {"algorithm": "sgp", "algorithm__overlap": 0, "topology": "k_peer_exponential"},
+    "allreduce": sgp.ALLREDUCE,
+    "sgp": sgp.ONE_PEER,
+    "sgp (2 peers)": sgp.TWO_PEERS,
+    "sgp (complete graph)": sgp.ONE_PEER | {"topology": "complete"},
     "dpsgd": {"algorithm": "dpsgd", "algorithm__in_turns": True},
+    "adpsgd": sgp.ADPSGD,
+    "osgp (tau=1)": sgp.OVERLAPPED,
+    "osgp (tau=1; biased)": sgp.BIASED,
+    "allreduce_then_sgp": {"algorithm": "allreduce_then_sgp"},
+    "two_then_one_peer_sgp": {"algorithm": "two_then_one_peer_sgp"},
 }
+SGP_UNITS = {"hour": "h", "percent": "%", "percentage point": "points", "ratio": "times"}
+SGP_EPOCHS = 90  # of all but the longer runs in its Table 5
 DILOCO_BASELINE = "8 times the batch"
 SIMULATED = [
     "Our times are simulated for ResNet-50 on V100 GPUs and ideal 10 Gbit/s Ethernet.",
@@ -40,13 +50,14 @@ SIMULATED = [
     "Our accuracies come from a smaller dataset and model, so no difference is shown.",
 ]
 SGP_NOTES = [
-    "† marks values from notes about the paper, not from the paper itself.",
-    "Times, speed-up and efficiency are simulated for the paper's system (cluster=sgp_2018 cost=resnet50_v100_2018). "
-    "One number for AllReduce and one for D-PSGD are calibrated on 4 and 8 nodes, and we knew all published times.",
+    "Times, speed-up and efficiency are simulated for the paper's systems (cluster=sgp_2018 or sgp_2018_infiniband, "
+    "and cost=resnet50_v100_2018). One number for AllReduce is calibrated on 4 and 8 nodes, and we knew all published "
+    "times.",
     "The last times per iteration are from the later SlowMo paper, which probably used NCCL. So we compare them with "
     f"an ideal ring and cost={SYSTEM_OF_2019}.",
     "Our accuracies come from a smaller dataset and the MLP of sgp/accuracy, so no difference is shown.",
 ]
+ON_ETHERNET = "A run's settings do not say which network it used. We compare yours with the paper's Ethernet."
 BASIS = {"text": "read", "code": "authors' code", "second": "second-hand", "assumed": "assumed"}
 RELATIVE_LOSS = (
     "The published values are perplexities. They cannot be compared with ours, because the tokenizers differ. So the "
@@ -77,7 +88,7 @@ def beside_measured(paper: str, scale: str, places: Sequence[Path]) -> Table | N
     runs = Comparison(evidence, paper, scale in ON_A_CLUSTER)
     simulated = [] if runs.same_task else SIMULATED
     lines, notes = {
-        "sgp": (runs.sgp_lines, SGP_NOTES[:1] if runs.same_task else [*SGP_NOTES]),
+        "sgp": (runs.sgp_lines, [ON_ETHERNET] if runs.same_task else [*SGP_NOTES]),
         "slowmo": (runs.slowmo_lines, [*simulated]),
         "diloco": (runs.diloco_lines, [RELATIVE_LOSS]),
     }[paper]
@@ -107,6 +118,10 @@ def _line(row: Row, what: str, published: str, measure: Callable[[], Result] | N
     return [what, published + SHOWN[row["mark"]], *result, row["source"]]
 
 
+def _is_longer(row: Row) -> bool:
+    return float(row["epochs"] or 0) > SGP_EPOCHS
+
+
 def _percent_off(measured: float, published: float) -> str:
     return f"{100 * (measured / published - 1):+z.0f} %"
 
@@ -124,7 +139,8 @@ class Comparison:
             methods = " - ".join(reversed(row["algorithm"].split(" - ")))  # the claims put the baseline first
             what = f"{row['metric'].replace('_', ' ').replace('top1', 'top-1')}, {methods}"
             what += f", {row['nodes']} nodes" if row["nodes"] not in ("", "1") else ""
-            unit = {"hour": "h", "percent": "%", "percentage point": "points", "ratio": "times"}.get(row["unit"], "ms")
+            what += ", InfiniBand" * (row["network"] == INFINIBAND) + f", {row['epochs']} epochs" * _is_longer(row)
+            unit = SGP_UNITS.get(row["unit"], row["unit"])
             published = f"{row['relation']} {row['value']} {unit}".removeprefix("equal ")
             *cells, difference, source = _line(row, what, published, partial(self._sgp_result, row))
             is_bound = row["relation"] in ("over", "at most", "up to")
@@ -136,43 +152,62 @@ class Comparison:
 
     def _sgp_result(self, row: Row) -> Result:
         value, method = float(row["value"]), row["algorithm"]
-        match row["metric"], method:
-            case "training_time", "sgp" | "allreduce" | "dpsgd" | "sgp (2 peers)":
-                nodes = int(row["nodes"])
-                steps = float(row["epochs"]) * (IMAGENET // (256 * nodes))
-                hours = steps * self._sgp_time(method, nodes) / 3600
+        if self.same_task and row["network"] == INFINIBAND:
+            return NONE, NONE
+        match row["metric"]:
+            case "training_time":
+                steps = float(row["epochs"]) * (IMAGENET // (256 * int(row["nodes"])))
+                hours = steps * self._sgp_time(row) / 3600
                 return f"{hours:.2f} h", _percent_off(hours, value)
-            case "iteration_time", "sgp" | "allreduce" | "dpsgd":
-                ms = 1000 * self._sgp_time(method, nodes := int(row["nodes"]))
-                is_calibrated = method != "sgp" and nodes <= 8 and not self.same_task
+            case "iteration_time" if method in SGP_RUNS:
+                ms = 1000 * self._sgp_time(row)
+                is_simulated_ethernet = row["network"] != INFINIBAND and not self.same_task
+                is_calibrated = is_simulated_ethernet and method == "allreduce" and int(row["nodes"]) <= 8
                 return f"{ms:.0f} ms", _percent_off(ms, value) + " (calibrated)" * is_calibrated
-            case "speedup", _:
-                ratio = self._sgp_time("allreduce", 32) / self._sgp_time("sgp", 32)
-                return f"{ratio:.2f} times", _percent_off(ratio, value)
-            case "scaling_efficiency", _:
-                percent = 100 * self._sgp_time("sgp", 4) / self._sgp_time("sgp", 32)
+            case "throughput":
+                images = 256 * int(row["nodes"]) / self._sgp_time(row)
+                return f"{images:.0f} images/s", _percent_off(images, value)
+            case "speedup":
+                slow, fast = (self._sgp_time(row | {"algorithm": name, "nodes": "32"}) for name in ("allreduce", "sgp"))
+                return f"{slow / fast:.2f} times", _percent_off(slow / fast, value)
+            case "scaling_efficiency":
+                percent = 100 * self._sgp_time(row | {"nodes": "4"}) / self._sgp_time(row | {"nodes": "32"})
                 return f"{percent:.1f} %", f"{percent - value:+.1f} points"
-            case "top1_gap", _:
-                gaps = [(n, sgp.gap(self.evidence, int(n))) for n in row["nodes"].split(" to ")]
+            case "top1_gap":
+                gaps = [(n, sgp.gap(self._as_long_as(row), int(n))) for n in row["nodes"].split(" to ")]
                 texts = (f"{gap.points:.2f} points ({gap.low:.2f} to {gap.high:.2f}) on {n} nodes" for n, gap in gaps)
                 return "; ".join(texts), NONE
-            case "top1", _ if row["version"] == "workshop" and self.same_task:  # it reports the best epoch
-                top1 = self.evidence.best_top1(seeds=1, dataset="imagenet", nodes=int(row["nodes"]), **SGP_RUNS[method])
+            case "top1" | "train_top1" if self.same_task:
+                runs, wanted = self._as_long_as(row), self._sgp_runs(row)
+                is_best = row["version"] == "workshop"  # it reports the best epoch
+                top1 = runs.best_top1(**wanted) if is_best else runs.measured(row["metric"], **wanted)
                 return top1.text(".2f", 100, "%"), f"{100 * top1.mean - value:+.2f} points"
-            case "top1", "allreduce":
-                return self._accuracy(row | {"dataset": "ImageNet"}, "allreduce", value)
+            case "consensus_distance" if self.same_task:
+                peak = self.evidence.measured(sgp.peak_distance, **self._sgp_runs(row) | sgp.BEFORE_GOSSIP)
+                return peak.text(".2g"), _percent_off(peak.mean, value)
         return NONE, NONE
 
-    def _sgp_time(self, method: str, nodes: int) -> float:
-        """Return the seconds per iteration on SGP's own system."""
-        conditions = SGP_RUNS[method] | {"nodes": nodes}
+    def _as_long_as(self, row: Row) -> Evidence:
+        """Return the real runs of the usual length, or the longer ones."""
+        if not self.same_task:
+            return self.evidence
+        runs = ((run, configured.whole(RunFolder(run.folder).config_file)) for run in self.evidence.runs)
+        return Evidence([run for run, config in runs if (config.epochs > SGP_EPOCHS) == _is_longer(row)])
+
+    def _sgp_runs(self, row: Row) -> Conditions:
+        task: Conditions = {"seeds": 1, "dataset": "imagenet"} if self.same_task else {}
+        return task | SGP_RUNS[row["algorithm"]] | {"nodes": int(row["nodes"])}
+
+    def _sgp_time(self, row: Row) -> float:
+        """Return the seconds per iteration on SGP's own system, with the row's network."""
+        conditions = self._sgp_runs(row)
         if self.same_task:
-            return self.evidence.measured("iteration_time_s", seeds=1, dataset="imagenet", **conditions).mean
-        [system] = systems.SGP[systems.PAPER].cases.values()
-        conditions |= system | (systems.SGP_DPSGD if method == "dpsgd" else {})
-        if "peers" in method:  # only the study that trains has this run
-            return self.evidence.trained("iteration_time_s", **conditions).mean
-        return self.evidence.measured("iteration_time_s", **sgp.PLAIN | conditions).mean
+            return self._as_long_as(row).measured("iteration_time_s", **conditions).mean
+        if row["network"] == INFINIBAND:
+            return self.evidence.trained("iteration_time_s", **conditions | systems.SGP_INFINIBAND).mean
+        if row["algorithm"] in ("allreduce", "sgp", "dpsgd"):  # sgp/scaling times these without training
+            return self.evidence.measured("iteration_time_s", **sgp.PLAIN | conditions | systems.SGP_ETHERNET).mean
+        return self.evidence.trained("iteration_time_s", **conditions | systems.SGP_ETHERNET).mean
 
     def slowmo_lines(self) -> Iterator[list[str]]:
         for row in rows("slowmo"):

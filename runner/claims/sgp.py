@@ -31,7 +31,12 @@ from distsgd.runner.claims.assumptions import (
     Named,
 )
 from distsgd.runner.claims.evidence import Evidence, Values
+from distsgd.runner.claims.paired import FIRST_SEED, higher
 from distsgd.runner.claims.plateau import NORMALISED, SHORT
+from distsgd.runner.claims.systems import SGP_ETHERNET, SGP_INFINIBAND
+from distsgd.runner.runs.files import read_rows
+from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runs.run import Run
 
 PLAIN: Conditions = IDEAL | {
     "problem": "none",
@@ -41,6 +46,18 @@ PLAIN: Conditions = IDEAL | {
     "cluster__compute__slow": None,
     "algorithm__overlap": None,
 }
+ALLREDUCE: Conditions = {"algorithm": "allreduce"}
+ONE_PEER: Conditions = {
+    "algorithm": "sgp",
+    "algorithm__overlap": 0,
+    "algorithm__gossip_first": False,
+    "topology": "one_peer_exponential",
+}
+TWO_PEERS = ONE_PEER | {"topology": "k_peer_exponential"}
+OVERLAPPED: Conditions = {"algorithm": "osgp", "algorithm__overlap": 1, "algorithm__biased": False}
+BIASED = OVERLAPPED | {"algorithm__biased": True}
+ADPSGD: Conditions = {"algorithm": "adpsgd"}
+BEFORE_GOSSIP: Conditions = {"algorithm__gossip_first": True}
 STEPS = 90 * 156  # ImageNet's epochs on 32 nodes
 LATENCY = "latency 5 ms"
 SLOW_LINKS: Conditions = {"cluster__inter__latency_s": 0.005}
@@ -64,6 +81,11 @@ TROUBLE: Named = {
 INFINIBAND: Conditions = {"cluster__inter__latency_s": 2e-6, "cluster__inter__bandwidth": 1.25e10}
 TWO_MEASURES = "it holds for the {}, but not for the {}"
 PUBLISHED_RATIO, TOLERANCE = 3.07, 0.1  # 1,308 ms against 426 ms in the workshop paper's Figure 1b
+
+
+def _on_infiniband(cluster: Conditions) -> Conditions:
+    """The paper's InfiniBand had other software than its Ethernet. Elsewhere only the links change."""
+    return SGP_INFINIBAND if cluster.get("cluster") == SGP_ETHERNET["cluster"] else cluster | INFINIBAND
 
 
 def margins(ratio: Values) -> list[float]:
@@ -120,7 +142,7 @@ def latency(evidence: Evidence, cases: Named = CLUSTERS) -> Iterator[Answer]:
         for assumption, cluster in cases.items():
             if what not in ("", LATENCY) and assumption in {**NOISE, **STRAGGLER}:  # both change the gradient times
                 continue
-            fast = cluster if what else cluster | INFINIBAND
+            fast = cluster if what else _on_infiniband(cluster)
             usual = {name: timing(evidence, name, 32, **fast) for name in ("allreduce", "sgp")}
             slow = {name: timing(evidence, name, 32, **cluster | changes) for name in usual}
             factors = {name: slow[name] / usual[name] for name in usual}
@@ -161,7 +183,7 @@ class Gap:
 def gap(evidence: Evidence, nodes: int, **task: Any) -> Gap:
     common: Conditions = {"problem": "supervised", "nodes": nodes} | task
     allreduce = evidence.measured("top1", algorithm="allreduce", **common)
-    sgp = evidence.measured("top1", algorithm="sgp", algorithm__overlap=0, topology="one_peer_exponential", **common)
+    sgp = evidence.measured("top1", **ONE_PEER | common)
     points, low, high = (100 * value for value in difference(allreduce, sgp))
     spread = 200 * statistics.stdev(allreduce.of.values())
     return Gap(points, low, high, spread, min(len(allreduce.of), len(sgp.of)))
@@ -190,3 +212,75 @@ def small(evidence: Evidence) -> Iterator[Answer]:
         verdict: Verdict = "holds" if within else "does not hold" if outside else "undecided"
         answer = Answer(verdict, f"{found}, limit {found.spread:.2f}", found.n, f"{nodes} nodes", effects=found.effects)
         yield replace(answer, part=f"{answer.part}, an MLP", beside=True) if task == SHORT else answer
+
+
+def _more_accurate(evidence: Evidence, nodes: int, sides: Named) -> Answer:
+    """Test whether the first side has the higher final top-1."""
+    runs = evidence.from_seed(FIRST_SEED)
+    top1 = {name: runs.trained("top1", **SGP_ETHERNET | side | {"nodes": nodes}) for name, side in sides.items()}
+    return higher(top1, f"top-1, {' against '.join(sides)}")
+
+
+def _sooner(evidence: Evidence, nodes: int, sides: Named, cases: Named, epochs: int = 1) -> Iterator[Answer]:
+    """Test whether the first side finishes sooner, if it trains `epochs` times as long as the second."""
+    for assumption, case in cases.items():
+        first, second = (
+            evidence.measured("iteration_time_s", **PLAIN | case | side | {"nodes": nodes}) for side in sides.values()
+        )
+        share = replace(first.times(epochs), fewest=first.fewest) / second
+        numbers = listed(dict(zip(sides, (first, second), strict=True)), ".0f", 1000, "ms")
+        verdict, effects = positive(1 - each for each in share.of.values()), (Effect.of("{} of the time", share),)
+        yield Answer(verdict, numbers, len(share.of), f"time, {' against '.join(sides)}", assumption, effects=effects)
+
+
+def peers(evidence: Evidence) -> Iterator[Answer]:
+    """At 32 nodes, sgp with two peers and allreduce_then_sgp each end with a higher top-1 than sgp with one peer.
+
+    An MLP trains for 12 epochs.
+    """
+    for name, side in {"two peers": TWO_PEERS, "allreduce first": {"algorithm": "allreduce_then_sgp"}}.items():
+        yield _more_accurate(evidence, 32, {name: side, "one peer": ONE_PEER | {"epochs": 12}})
+
+
+def overlap(evidence: Evidence, cases: Named | None = None) -> Iterator[Answer]:
+    """At 16 nodes, osgp is faster than sgp and adpsgd, and ends with a higher top-1 than adpsgd and biased osgp.
+
+    An MLP trains for 12 epochs, on the paper's system.
+    """
+    for name, side in {"sgp": ONE_PEER, "adpsgd": ADPSGD}.items():
+        yield from _sooner(evidence, 16, {"osgp": OVERLAPPED, name: side}, cases or {})
+    for name, side in {"adpsgd": ADPSGD, "biased osgp": BIASED}.items():
+        yield _more_accurate(evidence, 16, {"osgp": OVERLAPPED, name: side})
+
+
+def budget(evidence: Evidence, cases: Named | None = None) -> Iterator[Answer]:
+    """At 32 nodes and with three times the epochs, sgp and osgp finish before allreduce, and with a higher top-1.
+
+    An MLP trains for 36 epochs against 12.
+    """
+    for name, side in {"sgp": ONE_PEER, "osgp": OVERLAPPED}.items():
+        yield from _sooner(evidence, 32, {name: side, "allreduce": ALLREDUCE}, cases or {}, epochs=3)
+        yield _more_accurate(evidence, 32, {name: side | {"epochs": 36}, "allreduce": ALLREDUCE})
+
+
+def peak_distance(run: Run) -> float | None:
+    """Return the largest consensus distance of any evaluation."""
+    distances = (row.get("consensus_distance") for row in read_rows(RunFolder(run.folder).evaluations_file))
+    return max(filter(None, distances), default=None)
+
+
+def consensus(evidence: Evidence) -> Iterator[Answer]:
+    """At 16 nodes, the consensus distance peaks lower on the complete graph, and on both ends below half its peak.
+
+    The other graph has one peer. The distance is taken before the gossip, while an MLP trains for 12 epochs.
+    """
+    graphs = {"one peer": ONE_PEER, "the complete graph": ONE_PEER | {"topology": "complete"}}
+    runs = {name: side | BEFORE_GOSSIP | {"nodes": 16} for name, side in graphs.items()}
+    peaks = {name: evidence.measured(peak_distance, **side) for name, side in runs.items()}
+    shares = {"the complete graph's peak against one peer's": (peaks["the complete graph"] / peaks["one peer"], 1.0)}
+    for name, side in runs.items():
+        shares[f"the end against the peak, {name}"] = evidence.measured("consensus_distance", **side) / peaks[name], 0.5
+    for part, (share, limit) in shares.items():
+        verdict = positive(limit - each for each in share.of.values())
+        effects = (Effect.of("{} times the distance", share, digits=3),)
+        yield Answer(verdict, share.text(".3f", unit="times the distance"), len(share.of), part, effects=effects)

@@ -52,24 +52,21 @@ ETHERNET: Named = {"10 Gbit/s": _links("10gbe", 5e-5)}
 INFINIBAND: Named = {"100 Gbit/s": _links("infiniband_100g", 2e-6)}
 RDMA: Named = {"100 Gbit/s": _links("cloud_100g", 2e-6)}
 
-_SGP_2018 = _links("sgp_2018", 5e-5, 0.956) | {"cost": "resnet50_v100_2018"}
+_SGP_2018: Conditions = {"cost": "resnet50_v100_2018"} | _gradient(228)["228 ms"]
+SGP_ETHERNET = _SGP_2018 | _links("sgp_2018", 5e-5, 0.956) | {"cluster__add_bandwidth": 9.4e8}
+SGP_INFINIBAND = _SGP_2018 | _links("sgp_2018_infiniband", 2e-6)
 SGP: Systems = {
-    PAPER: System(
-        {"recursive doubling, additions at 0.94 GB/s": _SGP_2018 | {"cluster__add_bandwidth": 9.4e8}}, _gradient(310)
-    ),
+    PAPER: System({"recursive doubling, additions at 0.94 GB/s": SGP_ETHERNET}, _gradient(228)),
     TODAY: _today({"cost": "resnet50_a100_fp16"}, {"10 Gbit/s": _links("cloud_10g", 5e-5, 0.956)}),
 }
 
-SGP_DPSGD = _gradient(451)["451 ms"]  # with the 141 ms that are calibrated on the paper's D-PSGD
-
-GOSSIP: Systems = {
-    PAPER: System(
-        {"MPI, after the backward pass": {"cost__overlap_backward": False}},
-        _corners({"K40": {"cost": "resnet18_k40_fp32"}}, {"55 Gbit/s": _links("titan", 1.5e-6)} | ETHERNET),
-        "knowing the speed of the paper's networks",
-    ),
+_MPI: Named = {"MPI, after the backward pass": {"cost__overlap_backward": False}}
+_KEPLER: Named = {"K40": {"cost": "resnet18_k40_fp32"}}
+GOSSIP_TIMES: Systems = {  # the K80s' InfiniBand is about as fast as Titan's network
+    PAPER: System(_MPI, _corners(_KEPLER, {"55 Gbit/s": _links("titan", 1.5e-6)})),
     TODAY: _today({"cost": "resnet18_a100_fp16"}, RDMA),
 }
+GOSSIP: Systems = GOSSIP_TIMES | {PAPER: System(_MPI, _KEPLER)}  # the paper's network depends on the number of nodes
 
 _KEPLER_OR_PASCAL: Named = {"P100": {"cost": "resnet18_cifar_p100_fp32"}, "K80": {"cost": "resnet18_cifar_k80_fp32"}}
 HIER_AVG: Systems = {

@@ -14,7 +14,15 @@ from distsgd.runner.report.marks import Mark
 FOLDER = Path(distsgd.__file__).parent / "published"
 SHOWN = {"text": "", "code": " (authors' code)", "second": " †"}  # the suffix of a value, by its column `mark`
 SGP, SLOWMO = "resnet50_v100_2018", "resnet50_v100"  # the option of `cost` for the system of each paper
-CALIBRATED = "On the SGP paper's system, allreduce and dpsgd each have one number calibrated on its 4 and 8 nodes."
+CALIBRATED = "On the SGP paper's Ethernet, allreduce has one number calibrated on its 4 and 8 nodes."
+ETHERNET, INFINIBAND = "10GbE", "100Gb InfiniBand"  # as sgp.csv names them
+BESIDE_FIGURES = {  # (name, y) -> the network, metric and part of the source of its rows in sgp.csv, and their unit
+    ("sgp", "time_per_iteration"): (ETHERNET, "iteration_time", "Figure 1b", 1000),
+    ("sgp", "top1"): (ETHERNET, "top1", "Table 1", 100),
+    ("sgp_infiniband", "time_per_iteration"): (INFINIBAND, "iteration_time", "Figure 1c", 1000),
+    ("sgp_infiniband", "samples_per_s"): (INFINIBAND, "throughput", "Figure 1d", 1),
+    ("sgp_infiniband", "top1"): (INFINIBAND, "top1", "Table 2", 100),
+}
 _DECIMAL_COMMA = re.compile(r"^(-?\d+),(\d+(E[+-]?\d+)?)$")
 # The types of cells: a description and a pattern.
 _ANY = "anything", r"(?s).*"
@@ -33,8 +41,16 @@ COLUMNS = {
         _RANGE: "nodes",
         _NUMBER: "value",
         _OPTIONAL: "epochs",
-        _ANY: "version relation",
+        _ANY: "version network relation",
     },
+    "adpsgd": {
+        _TEXT: "algorithm model metric",
+        _COUNT: "workers",
+        _NUMBER: "value",
+        _OPTIONAL: "slowdown_of_one_worker",
+        _ANY: "network",
+    },
+    "jin": {_TEXT: "algorithm metric value relation", _RANGE: "nodes"},
     "slowmo": {
         _TEXT: "dataset algorithm",
         _COUNT: "nodes",
@@ -103,16 +119,16 @@ def times_by_nodes(name: str) -> list[Mark]:
 
 
 def by_nodes(name: str, y: str | None) -> list[Mark]:
-    """Return the values of the paper `sgp` or `slowmo` for a figure of `y` against nodes."""
+    """Return the values of `sgp` (on Ethernet), `sgp_infiniband` or `slowmo` for a figure of `y` against nodes."""
     y = y or "time_per_iteration"
     if name == "slowmo":
         return times_by_nodes(name) if y == "time_per_iteration" else []
-    metric, unit = {"time_per_iteration": ("iteration_time", 1000), "top1": ("top1", 100)}.get(y, ("", 1))
-    found = [row for row in rows(name) if row["metric"] == metric and "Figure 1" in row["source"]]
-    note = CALIBRATED if metric == "iteration_time" else ""
+    network, metric, place, unit = BESIDE_FIGURES.get((name, y), ("", "", "", 1))
+    found = [row for row in rows("sgp") if (row["network"], row["metric"]) == (network, metric)]
+    note = CALIBRATED if (network, metric) == (ETHERNET, "iteration_time") else ""
     marks = []
-    for row in found:
-        source = "Assran et al. 2018" + SHOWN[row["mark"]]
+    for row in (row for row in found if place in row["source"]):
+        source = f"Assran et al. {2019 if row['version'] == 'icml' else 2018}{SHOWN[row['mark']]}"
         value = float(row["value"]) / unit
         origin = _origin(row, row["source"])
         marks.append(Mark(row["algorithm"], int(row["nodes"]), value, source, cost=SGP, note=note, origin=origin))

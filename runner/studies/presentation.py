@@ -77,7 +77,7 @@ def check(study: Study) -> None:
         "x": [*dict.fromkeys([*figures.X_AXES, *frames.SETTINGS])],
         "y": [*Y_AXES, *recorded],
         "by": [*frames.SETTINGS],
-        "published": ["sgp", "slowmo"],
+        "published": ["sgp", "sgp_infiniband", "slowmo"],
     }
     try:
         for name in study.names.values():

@@ -1,7 +1,7 @@
 title: Error against time under other assumptions about the cluster
-source: not in the paper; claims jin-small and jin-large are also shown under each assumption
+source: not in the paper; our own variation of gossip/fixed_batch
 notes:
-  - This repeats gossip/error_against_time with one change at a time. (1) The all-reduce overlaps with the backward
+  - This repeats gossip/fixed_batch with one change at a time. (1) The all-reduce overlaps with the backward
     pass, which methods that send models cannot do. (2) Links have gloo's measured efficiency
     (results/simulator/link_efficiency.txt). (3) One worker sleeps 0 to 0.3 s after each gradient, as in the authors' code.
   - Changes 2 and 3 were trained only with cost=resnet50_v100.

@@ -1,5 +1,5 @@
 title: Contention, lagging and failing processors under other assumptions about the cluster
-source: not in the paper; claims jin-server and jin-failures are also shown under each assumption
+source: not in the paper; our own tests jin-server and jin-failures are also shown under each assumption
 notes:
   - The cluster 10gbe_gloo uses the link efficiency that gloo reached at 0.5 and 1 Gbit/s on 2 and 4 hosts
     (results/simulator/link_efficiency.txt). Only all-reduce can overlap communication with the backward pass.

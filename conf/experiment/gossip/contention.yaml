@@ -1,5 +1,5 @@
 title: Contention at the parameter server
-source: claim jin-server from the abstract; we know of no table or figure for it
+source: not in the paper; our own test jin-server
 notes:
   - The server runs on the node of worker 0 and shares its link.
   - virtual: An exchange sends 102 MB each way. The all-reduce begins after the backward pass

@@ -1,56 +1,51 @@
 title: Error against time, by number of nodes
-source: figures, one for each number of nodes (axes from the authors' set-up); claims jin-small and jin-large from the abstract
+source: Figures 1 and 2, as the text describes them; claims jin-small, jin-large and jin-elastic
 notes:
-  - paper: The global batch is 256 on any number of nodes, as in the authors' code for 8 and 16 nodes. Their variant
-      with 128 images per node on 16 nodes is left out.
-  - virtual: The global batch is 256 on any number of nodes, as in the authors' code for 8 and 16 nodes. Gradient time
-      is proportional to the batch. Gradient time and model size (102 MB) are those of ResNet-50 on V100, so this is not
-      the paper's system; gossip/systems is. Here the server's link is saturated on any number of nodes. With
-      cost=resnet50_v100, sending a model (82 ms) takes longer than a gradient (68 ms) from 32 nodes on, so the messages
-      of gossip_push queue up. With 47 MB on 100 Gbit/s InfiniBand they do not, and all-reduce still reaches 75 % first
-      (results/methods/gossip_fast_network.md).
-  - virtual: With cost=resnet50_v100_fp32, the messages queue up from 16 nodes on. These runs use the learning rates
-      that were tuned with cost=resnet50_v100, and leave out 64 nodes.
-  - virtual: The all-reduce begins after the backward pass, as was usual in 2016. gossip/assumptions also has runs with
-      overlap.
+  - All methods have one learning rate. Elastic averaging is eamsgd, which has the authors' form of momentum.
+  - The global batch is 256 on 8 and 16 nodes. The paper has larger ones on more nodes, and does not name them. We keep 16
+    images per node, and drop the rate at the same epochs, so after fewer iterations.
+  - The paper shows elastic averaging and push on 8 and 16 nodes, and pull on more.
+  - virtual: An MLP trains on half of Fashion-MNIST. Its rate of 0.05 is the median of those that gossip/tuning chose for
+      all-reduce, elastic averaging and push on 8 and 16 nodes. The design, the seeds and the tests were fixed before these runs.
+  - virtual: The paper's systems are K80s on 56 Gbit/s InfiniBand, and Titan from 32 nodes on. Today's has A100s and NCCL at
+      100 Gbit/s, with an all-reduce during the backward pass. Gradient time is proportional to the batch.
   - A model is evaluated when the slowest worker reaches the evaluation step.
-  - All methods communicate at every step. The authors' code does so for gossip_push, and its last run of easgd has an
-    interval of 10. Their interval for gossip_pull is unknown.
-table: {by: [method, nodes, cost], values: [top1, time_to_target_s, training_time_s, staleness_mean]}
-target: 0.77
+table: {by: [method, nodes, cluster], values: [top1, loss, epoch_time_s, training_time_s, staleness_mean]}
 figures:
-  - {y: error, by: [method], where: [nodes=4]}
-  - {y: error, by: [method], where: [nodes=8]}
-  - {y: error, by: [method], where: [nodes=16]}
-  - {y: error, by: [method], where: [nodes=32]}
-  - {y: error, by: [method], where: [nodes=64]}
-  - {y: error, by: [method], where: [nodes=128]}
-  - {x: time, y: loss, by: [method], where: [nodes=32]}
+  - {x: time, y: error, by: [method], where: [nodes=4]}
+  - {x: time, y: error, by: [method], where: [nodes=8]}
+  - {x: time, y: error, by: [method], where: [nodes=16]}
+  - {x: time, y: error, by: [method], where: [nodes=32]}
+  - {x: time, y: error, by: [method], where: [nodes=64]}
+  - {x: time, y: error, by: [method], where: [nodes=128]}
+  - {x: time, y: loss, by: [method], where: [nodes=16]}
 common:
   paper: seed=0,1,2
-  virtual: seed=0,1,2,3 evaluation.every=0.25 evaluation.own=end problem.batched=true
-  laptop: seed=0,1,2 evaluation.every=3
+  virtual: >-
+    seed=range(20,24) optimizer.lr=0.05 dataset.train_samples=30720 evaluation.every=0.5 evaluation.own=end
+    problem.batched=true
+  laptop: seed=0,1,2 evaluation.every=3 optimizer.lr=0.1
 paper:
-  - sizes:
-      - nodes=8 batch_size=32
-      - nodes=16 batch_size=16
-      - nodes=32 batch_size=8
-      - nodes=64 batch_size=4
-      - nodes=128 batch_size=2
-    methods: &methods
+  - sizes: [nodes=8 batch_size=32, nodes=16 batch_size=16]
+    methods:
       - algorithm=allreduce
-      - &easgd algorithm=easgd algorithm.tau=1 algorithm.budget=equal
-      - &gossip algorithm=gossip_pull,gossip_push algorithm.comm_interval=1 algorithm.budget=equal
+      - &elastic algorithm=eamsgd algorithm.tau=1,10 algorithm.beta=0.8 algorithm.budget=equal
+      - &push algorithm=gossip_push algorithm.comm_interval=1 algorithm.budget=equal
+  - sizes: ["nodes=32,64,128 batch_size=16"]
+    methods:
+      - algorithm=allreduce
+      - &pull algorithm=gossip_pull algorithm.comm_interval=1 algorithm.budget=equal
 virtual:
   - sizes:
-      - nodes=8 batch_size=32 cost.seconds_per_gradient=0.271
-      - nodes=16 batch_size=16 cost.seconds_per_gradient=0.1355
-      - nodes=32 batch_size=8 cost.seconds_per_gradient=0.06775
-      - nodes=64 batch_size=4 cost.seconds_per_gradient=0.033875
-      - nodes=128 batch_size=2 cost.seconds_per_gradient=0.0169375
-      - nodes=8 batch_size=32 cost=resnet50_v100_fp32 cost.seconds_per_gradient=0.08719
-      - nodes=16 batch_size=16 cost=resnet50_v100_fp32 cost.seconds_per_gradient=0.043595
-      - nodes=32 batch_size=8 cost=resnet50_v100_fp32 cost.seconds_per_gradient=0.0217975
-      - nodes=128 batch_size=2 cost=resnet50_v100_fp32 cost.seconds_per_gradient=0.005449375
-    methods: [algorithm=allreduce cost.overlap_backward=false, *easgd, *gossip]
-laptop: *methods
+      - nodes=8 batch_size=32 cluster=infiniband_56g cost=resnet18_k40_fp32 cost.seconds_per_gradient=0.3366
+      - nodes=16 batch_size=16 cluster=infiniband_56g cost=resnet18_k40_fp32 cost.seconds_per_gradient=0.1683
+    methods: [algorithm=allreduce cost.overlap_backward=false, *elastic, *push]
+  - sizes: ["nodes=32,64,128 batch_size=16 cluster=titan cost=resnet18_k40_fp32 cost.seconds_per_gradient=0.1683"]
+    methods: [algorithm=allreduce cost.overlap_backward=false, *pull]
+  - sizes:
+      - nodes=8 batch_size=32 cluster=cloud_100g cost=resnet18_a100_fp16 cost.seconds_per_gradient=0.03573
+      - nodes=16 batch_size=16 cluster=cloud_100g cost=resnet18_a100_fp16 cost.seconds_per_gradient=0.017865
+    methods: [algorithm=allreduce, algorithm=eamsgd algorithm.tau=10 algorithm.beta=0.8 algorithm.budget=equal, *push]
+  - sizes: ["nodes=32,64,128 batch_size=16 cluster=cloud_100g cost=resnet18_a100_fp16 cost.seconds_per_gradient=0.017865"]
+    methods: [algorithm=allreduce, *pull]
+laptop: [algorithm=allreduce, *elastic, *push, *pull]

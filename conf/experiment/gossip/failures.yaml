@@ -1,5 +1,5 @@
 title: Lagging and failing processors
-source: claim jin-failures from the abstract; we know of no table or figure for it
+source: not in the paper; our own test jin-failures
 notes:
   - We chose how slow the slow worker is and how long the failed one stays away. The worker that sleeps 0 to 0.3 s after
     each gradient is an option in the authors' code.

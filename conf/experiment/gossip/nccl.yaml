@@ -1,7 +1,7 @@
 title: Error against time with NCCL over TCP
-source: not in the paper; claims jin-small and jin-large are also shown on this cluster
+source: not in the paper; our own variation of gossip/fixed_batch
 notes:
-  - This repeats gossip/error_against_time on the cluster cloud_10g, with cost=resnet50_v100_fp32 and the same learning
+  - This repeats gossip/fixed_batch on the cluster cloud_10g, with cost=resnet50_v100_fp32 and the same learning
     rates.
 table: {by: [method, nodes], values: [top1, time_to_target_s, training_time_s]}
 target: 0.77

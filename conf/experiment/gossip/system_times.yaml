@@ -1,7 +1,7 @@
 title: Contention, lagging and failing processors on the paper's system and on today's
-source: claims jin-server and jin-failures from the abstract; we chose the slowdowns
+source: not in the paper; our own tests jin-server and jin-failures
 notes:
-  - The systems are those of gossip/systems, with 32 images per node. All methods communicate at every step.
+  - The systems are those of gossip/systems, with 32 images per node. The verdicts leave out Ethernet. All methods communicate at every step.
   - A lagging worker has its own mini-batches, as in the authors' code. A worker that is away shares them with the
     others, because otherwise it would skip those that it missed and delay nobody.
 table: {by: [method, nodes, cluster, failures, settings], values: [iteration_time_s, wait_share]}

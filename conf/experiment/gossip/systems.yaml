@@ -1,15 +1,15 @@
-title: Error against time on the paper's system and on today's
-source: claim jin-large from the abstract; gossip/trial has longer runs for jin-small
+title: Error against time on Kepler GPUs and on today's, with one global batch and tuned learning rates
+source: not in the paper; our own variation of gossip/error_against_time
 notes:
   - The paper's system trains ResNet-18 on Kepler GPUs, with an all-reduce after the backward pass. One of its two
-    clusters is Titan. The other one's network is unknown, so 10 Gbit/s Ethernet stands for the slow end. Today's system
+    clusters is Titan. We add 10 Gbit/s Ethernet, which is slower than both. Today's system
     has A100 GPUs and NCCL at 100 Gbit/s, with an all-reduce during the backward pass.
   - As in the authors' code, easgd meets its server every 10 steps, and gossip communicates at every step.
-  - The global batch is 256 on any number of nodes, and the gradient time is proportional to the batch. The authors'
-    code shows that for 8 and 16 nodes. Their batch on more nodes is unknown.
+  - The global batch is 256 on any number of nodes, and the gradient time is proportional to the batch. The paper
+    has larger batches above 16 nodes.
   - A run has 240 steps, where the paper's have hundreds of thousands. So a model that lags by a few steps, such as the
     centre of easgd, loses more here.
-  - The seeds were fixed in advance. The spread of gossip in gossip/error_against_time asks for up to 8 on 8 to 32 nodes.
+  - The seeds were fixed in advance. The spread of gossip in gossip/fixed_batch asks for up to 8 on 8 to 32 nodes.
     On 128 nodes the methods lie far apart, so we took the minimum of 4.
 table: {by: [method, nodes, cluster], values: [top1, time_to_target_s, training_time_s, staleness_mean]}
 target: 0.77

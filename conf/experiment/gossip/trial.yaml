@@ -1,11 +1,9 @@
 title: A convolutional network, trained for 1,000 steps at the first learning rate
-source: claim jin-small from the abstract
+source: not in the paper; our own test of whether the ranking changes if each method is tuned
 notes:
-  - The design, the seeds and the test were fixed before any of these runs, or those of gossip/trial_tuning. The systems
+  - The design and the seeds were fixed before any of these runs, or those of gossip/trial_tuning. The systems
     and the methods are those of gossip/systems.
-  - The verdict compares the top-1, averaged over the same time. Every run counts, even one that fails to learn. The
-    last quarter of that time, the plateau, is shown beside it.
-  - A method has reached its plateau if the last quarter of its run is less than 0.5 points above the third quarter.
+  - No verdict rests on it, because the paper has one learning rate for all methods.
   - Four seeds are what two hours of one core allow.
   - Elastic averaging has torch's Nesterov momentum, so its pull acts on the look-ahead point, unlike the authors'. To try
     their form, run experiment=gossip/trial_virtual algorithm=eamsgd algorithm.tau=10 algorithm.beta=0.8

@@ -1,8 +1,8 @@
 title: Learning rates for the trial
-source: not in the paper; the authors' code uses 0.05 or 0.1 for all methods
+source: not in the paper, which uses 0.1 for all methods
 notes:
   - Each method and number of nodes gets the same five rates and a seed reserved for tuning, on Titan. The runs are as
-    long as those of gossip/trial. The highest top-1, averaged over the run, wins, because the claim is judged by that.
+    long as those of gossip/trial. The highest top-1, averaged over the run, wins.
     The table shows only the final top-1; scripts/choose_rates.py --trial prints the averages.
 table: {by: [method, nodes, lr], values: [top1]}
 of: trial_tuning_{scale}

@@ -1,5 +1,5 @@
 title: Learning rates by method and number of nodes
-source: not in the paper; the authors' code uses 0.05 or 0.1 for all methods
+source: not in the paper, which uses 0.1 for all methods
 notes:
   - Each method and number of nodes gets the same grid and a seed reserved for tuning. At the virtual scale, the runs
     have half as many epochs as in the other studies.

@@ -1,7 +1,7 @@
 # @package _global_
-# One GPU per node on 10 Gbit/s Ethernet. Time is modelled for ResNet-50 on V100; gossip/systems has the paper's own
-# model and machines. A small model trains on a twelfth of Fashion-MNIST, with 20 steps per epoch. The learning rate
-# drops at the same fractions of training as in the paper.
+# One GPU per node on 10 Gbit/s Ethernet. Time is modelled for ResNet-50 on V100; gossip/error_against_time has the
+# paper's own model and machines. A small model trains on a twelfth of Fashion-MNIST, with 20 steps per epoch.
+# The learning rate drops at the same fractions of training as in the paper.
 defaults:
   - override /dataset: fashion_mnist
   - override /schedule: steps

@@ -1,14 +1,14 @@
 title: Accuracy by number of nodes
-source: Figure 1c of the workshop paper; claims sgp-accuracy and sgp-small
+source: Table 1, and Figure 1c of the workshop paper; claims sgp-accuracy and sgp-small
 notes:
-  - The paper's values are those of the best epoch, and ours those of the last. The task of its later version, WMT16
+  - The workshop paper's values are those of the best epoch, and ours those of the last. The paper's other task, WMT16
     translation with a Transformer, is not reproduced.
   - D-PSGD takes its step before it averages, as in SGP's released code.
   - At the virtual scale, learning rates are tuned for each method and number of nodes. sgp with overlap uses the rate
     of sgp.
   - allreduce and sgp have eight seeds at the virtual scale, because three were inconclusive on an earlier task.
   - virtual: The verdicts rest on sgp/trial, and show these runs beside it.
-  - virtual: Times are for cost=resnet50_v100. sgp/scaling has both costs, and NCCL over TCP.
+  - virtual: Times are for cost=resnet50_v100. sgp/curves has those of the paper's system.
 table: {by: [method, nodes], values: [top1, epoch_time_s, training_time_s]}
 figures:
   - {x: nodes, y: top1, by: [method], published: sgp}

@@ -1,5 +1,5 @@
 title: Error against time
-source: Figure 1a of the workshop paper
+source: Figure 1a of the workshop paper; sgp/curves has all sizes
 notes:
   - As in the authors' code, D-PSGD takes its step before it averages, and two neighbours send one after the other.
   - virtual: Times are for the paper's own system, calibrated as in sgp/scaling.
@@ -18,7 +18,7 @@ virtual:
   - sizes: [nodes=4, nodes=32 problem.batched=true]
     methods:
       - algorithm=allreduce,sgp
-      - algorithm=dpsgd algorithm.order=adapt_then_combine algorithm.in_turns=true cost.seconds_per_gradient=0.451
+      - algorithm=dpsgd algorithm.order=adapt_then_combine algorithm.in_turns=true
 laptop:
   - methods: ["algorithm=allreduce,sgp", algorithm=dpsgd algorithm.order=adapt_then_combine]
     sizes: ["nodes=4 seed=0,1,2 evaluation.every=3"]

@@ -1,5 +1,5 @@
 title: Time per iteration on slow links, measured with real processes
-source: claims sgp-speed, sgp-scaling and sgp-latency from the abstracts; we chose the links, sizes and slow node
+source: claims sgp-speed, sgp-scaling and sgp-latency; we chose the links, sizes and slow node
 notes:
   - Messages are one twentieth of ResNet-50's, and links one twentieth of 10, 4 and 2 Gbit/s. A gradient takes 271 ms,
     so computation and communication have the paper's ratio. Each node is one worker, and the slow one takes twice as

@@ -2,10 +2,10 @@
 # Assran et al. 2019 (arXiv 1811.10792) train ResNet-50 on ImageNet for 90 epochs, on nodes of 8 GPUs with 32 images per
 # GPU. The learning rate follows the linear scaling rule with 5 warm-up epochs, and is multiplied by 0.1 at epochs 30,
 # 60 and 80. On 32 nodes, SGP and D-PSGD had another schedule: their curves drop at epochs 40 and 70, and we can see no
-# third drop. We use it with overlap too. The nodes have V100 GPUs and 10 Gbit/s Ethernet. Each node's own model is
-# validated, and the paper reports its best epoch. The graphs and the initialisation are from the authors' later code,
-# so they are unverified. That code has 30, 60 and 80 on any number of nodes. It raises the rate every 100 steps of the
-# warm-up, and we at every step.
+# third drop. We use it with overlap too. The nodes have V100 GPUs, and 10 Gbit/s Ethernet or 100 Gbit/s InfiniBand.
+# Each node's own model is validated. The initialisation and the graphs are from the authors' code, where one peer
+# alternates between hops forward and back; the paper's text has only those forward. That code raises the rate every
+# 100 steps of the warm-up, and we at every step.
 defaults:
   - override /dataset: imagenet
   - override /model: resnet50

@@ -1,24 +1,33 @@
-title: SGP with one peer and with two
-source: Figure 2 of the workshop paper
+title: SGP with one peer, with two, and with more communication at first
+source: Table 3, and Figure 2 of the workshop paper; claim sgp-peers
 notes:
-  - The paper does not say which two peers it chose. Its curve for two peers drops near epochs 30 and 60, and that for one
-    peer at 40 and 70. So its gain of 0.4 points may also come from the schedule.
-  - virtual: Both have the same schedule and learning rate here. Times are for the paper's own system, calibrated as in
-      sgp/scaling; nothing is calibrated on the run with two peers.
-table: {by: [algorithm, topology], values: [top1, iteration_time_s, training_time_s]}
+  - The hybrids change to one peer after a third of the epochs, when the rate first drops.
+  - paper: The workshop paper's curve for two peers drops near epochs 30 and 60, and that for one peer on 32 nodes at 40
+      and 70. So the gain may also come from the schedule. We assume that the hybrids drop at 30, 60 and 80 too.
+  - virtual: All methods have the same schedule, and AllReduce's learning rate. Times are for the paper's own system, as in
+      sgp/scaling. The design and the seeds were fixed before these runs.
+table: {by: [algorithm, topology, nodes], values: [top1, iteration_time_s, training_time_s]}
 figures:
-  - {x: time, y: error, by: [algorithm, topology]}
+  - {x: time, y: error, by: [algorithm, topology], panels: nodes}
 common:
-  paper: nodes=32 seed=0
-  virtual: nodes=32 problem.batched=true cluster=sgp_2018 cost=resnet50_v100_2018
+  paper: nodes=16,32 seed=0
+  virtual: problem.batched=true cluster=sgp_2018 cost=resnet50_v100_2018 seed=range(20,28)
+  laptop: nodes=4 seed=0 evaluation.every=3 optimizer.reference_lr=0.4
 paper:
   - algorithm=allreduce
   - algorithm=sgp topology.both_ways=true
   - algorithm=sgp topology=k_peer_exponential schedule.milestones=[30,60,80]
-  - algorithm=dpsgd algorithm.order=adapt_then_combine algorithm.in_turns=true
+  - algorithm=allreduce_then_sgp algorithm.epoch=30 topology.both_ways=true
+  - algorithm=two_then_one_peer_sgp schedule.milestones=[30,60,80]
 virtual:
-  - algorithm=allreduce seed=0,1,2
-  - algorithm=sgp topology=one_peer_exponential,k_peer_exponential seed=range(8)
-  - algorithm=dpsgd algorithm.order=adapt_then_combine algorithm.in_turns=true cost.seconds_per_gradient=0.451 seed=0,1,2
+  - sizes: [nodes=16 optimizer.reference_lr=0.05, nodes=32 optimizer.reference_lr=0.025 evaluation.every=3]
+    methods:
+      - algorithm=allreduce
+      - &sgp algorithm=sgp topology=one_peer_exponential,k_peer_exponential
+      - algorithm=allreduce_then_sgp algorithm.epoch=4
+      - algorithm=two_then_one_peer_sgp topology.phases.1.epoch=4
 laptop:
-  - algorithm=sgp nodes=4 seed=0 evaluation.every=3 topology=one_peer_exponential,k_peer_exponential
+  - algorithm=allreduce
+  - *sgp
+  - algorithm=allreduce_then_sgp algorithm.epoch=6
+  - algorithm=two_then_one_peer_sgp topology.phases.1.epoch=6

@@ -1,10 +1,9 @@
 title: Time per iteration by number of nodes
-source: Figure 1b of the workshop paper; claims sgp-speed and sgp-scaling
+source: the Ethernet lines of Figures 1c and 1d; claims sgp-speed and sgp-scaling
 notes:
   - As in the authors' code, D-PSGD takes its step before it averages, and two neighbours send one after the other.
-  - virtual: The first figure shows the paper's own system, cluster=sgp_2018. Two numbers are calibrated on the paper's 4
-      and 8 nodes, so only 16 and 32 are predictions. These are the speed of AllReduce's additions, and 141 ms in each
-      iteration of D-PSGD that the authors' code does not explain. Nothing is calibrated for SGP.
+  - virtual: The first figure shows the paper's own system, cluster=sgp_2018. The speed of AllReduce's additions is
+      calibrated on the paper's 4 and 8 nodes. We knew the other times too when we made the model.
   - virtual: The second figure adds other systems, unless you type --where cluster=sgp_2018. The cluster cloud_10g models NCCL's ring over TCP; the others have
       ideal links and a ring. Communication does not overlap with the backward pass; sgp/assumptions varies that. The
       hollow markers of another panel are from the later SlowMo paper, on whose sgp with overlap=1 cost=resnet50_v100 is calibrated.
@@ -25,7 +24,7 @@ timing:
     sizes: ["nodes=4,8,16,32 seed=0"]
 virtual:
   - algorithm=allreduce,sgp cluster=sgp_2018 cost=resnet50_v100_2018
-  - algorithm=dpsgd algorithm.order=adapt_then_combine algorithm.in_turns=true cluster=sgp_2018 cost=resnet50_v100_2018 cost.seconds_per_gradient=0.451
+  - algorithm=dpsgd algorithm.order=adapt_then_combine algorithm.in_turns=true cluster=sgp_2018 cost=resnet50_v100_2018
   - costs: ["cost=resnet50_v100,resnet50_v100_fp32"]
     methods:
       - algorithm=allreduce,sgp

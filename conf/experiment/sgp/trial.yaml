@@ -1,5 +1,5 @@
 title: A convolutional network with BatchNorm on all of Fashion-MNIST, by number of nodes
-source: Figure 1c of the workshop paper; claims sgp-accuracy and sgp-small
+source: Table 1, and Figure 1c of the workshop paper; claims sgp-accuracy and sgp-small
 notes:
   - The design, the seeds and the tests were fixed before any of these runs, or those of sgp/trial_tuning.
   - The verdicts compare the final top-1 of allreduce and sgp, by Welch's 95 % interval. On 32 nodes, sgp may be 1.2

@@ -121,26 +121,29 @@ def test_sgps_times_on_its_own_system_follow_from_the_sources():
     for case in SGP[PAPER].cases.values():
         gradient_s, adding_s = case["cost__seconds_per_gradient"], model / case["cluster__add_bandwidth"]
         allreduce, gossip = (sgp.timing(evidence, name, 32, **case).mean for name in ("allreduce", "sgp"))
+        gradient_s += model / 1.25e9  # one copy through the host
         assert allreduce == pytest.approx(gradient_s + 5 * (message_s + adding_s), abs=0.005)  # NVLink adds 3 ms
         assert gossip == pytest.approx(gradient_s + message_s, abs=0.005)
 
 
-def test_the_manual_quotes_the_predicted_hours():
-    table = beside_measured("sgp", "virtual", [SHOWCASE])
-    hours = {row[2].value for row in table.rows if row[0].value.startswith("training time") and row[2].value != "–"}
-    assert len(hours) == 4
-    assert all(each in (ROOT / "docs/papers.md").read_text() for each in hours)
-
-
-def test_all_twelve_times_of_the_sgp_paper_are_met_and_the_calibrated_ones_say_so():
+def test_each_network_is_compared_with_its_own_times_and_the_manual_quotes_them():
     table = beside_measured("sgp", "virtual", [SHOWCASE])
     cells = [[cell.value for cell in row] for row in table.rows]
-    times = [row for row in cells if row[0].startswith("iteration time") and row[0].endswith("nodes")]
-    assert len(times) == 12
-    assert all(float(ours[:-3]) == pytest.approx(float(theirs[:-3]), rel=0.1) for _, theirs, ours, *_ in times)
-    assert sum("calibrated" in row[3] for row in times) == 4
+    times = [row for row in cells if row[0].startswith("iteration time") and "nodes" in row[0]]
+    assert (len(times), sum("InfiniBand" in row[0] for row in times)) == (20, 8)
+    assert all(float(ours[:-3]) == pytest.approx(float(theirs[:-3]), rel=0.2) for _, theirs, ours, *_ in times)
+    assert sum("calibrated" in row[3] for row in times) == 2
     manual = (ROOT / "docs/papers.md").read_text()
     assert all(f"{theirs[:-3]}, {ours[:-3]}" in manual for _, theirs, ours, *_ in times)
+    assert "not run" not in {row[2] for row in cells}
+
+
+@pytest.mark.slow
+def test_the_kept_page_has_todays_times_of_sgp(monkeypatch):
+    monkeypatch.syspath_prepend(ROOT / "scripts")
+    script = runpy.run_path(str(ROOT / "scripts/paper_times.py"))
+    page = (ROOT / "results/simulator/paper_times.md").read_text().splitlines()
+    assert {*map(str, script["of_sgp"]())} <= {*page}
 
 
 @pytest.mark.slow

@@ -19,9 +19,9 @@ from distsgd.runner.request import catalogue
 
 ROOT = Path(__file__).parents[3]
 SHOWCASE = ROOT / "results/showcase"
-TRIALS = {"jin-small": "gossip", "sasgd-better": "sasgd"}
+TRIALS = {"sasgd-better": "sasgd"}
 OF_NORMALISED = {"sgp": ["sgp-accuracy", "sgp-small"], "hier_avg": ["hier-k2", "hier-k1-s", "hier-kavg"]}
-PAPERS = [*TRIALS.values(), *OF_NORMALISED]
+PAPERS = ["gossip", *TRIALS.values(), *OF_NORMALISED]
 
 
 @given(st.lists(st.floats(0, 1), min_size=5, max_size=5))

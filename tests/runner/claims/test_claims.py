@@ -40,6 +40,8 @@ from distsgd.runner.settings.config import conf_dir
 ROOT = Path(__file__).parents[3]
 SHOWCASE = ROOT / "results/showcase"
 
+ON_SYSTEMS_ONLY = ("sasgd", "sgp-overlap", "sgp-budget", "jin-small", "jin-large")  # never with the costs of ResNet-50
+
 
 def test_welchs_interval() -> None:
     """Against numbers worked out by hand: means 2 and 5, variances 1 and 4, 3.2 ... degrees of freedom."""
@@ -267,7 +269,7 @@ def test_what_the_showcase_answers(kept: list[Judged]) -> None:
         assert each.n >= SEEDS
         assert each.reason or each.verdict in ("holds", "does not hold")
         assert each.about_time == any(answer.assumption for answer in each.answers)
-        assert [*each.by_cost] == ([*COSTS] if each.about_time and "sasgd" not in each.id else []), each.id
+        assert [*each.by_cost] == ([*COSTS] if each.about_time and not each.id.startswith(ON_SYSTEMS_ONLY) else []), each.id
         assert each.problems == []
         for outcome in each.by_system.values():
             for statement in (outcome, *outcome.statements):

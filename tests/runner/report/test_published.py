@@ -89,3 +89,10 @@ def test_a_claim_of_ones_own_says_that_nothing_checks_it(folder: Path) -> None:
 @pytest.mark.parametrize("name", published.COLUMNS)
 def test_every_shipped_file_can_be_read(name: str) -> None:
     assert published.rows(name)
+
+
+@pytest.mark.parametrize(("name", "y"), published.BESIDE_FIGURES)
+def test_a_figure_gets_one_value_per_method_and_size_from_one_network(name: str, y: str) -> None:
+    marks = published.by_nodes(name, y)
+    assert len({(mark.method, mark.nodes) for mark in marks}) == len(marks) >= 4
+    assert {"InfiniBand" in mark.origin for mark in marks} == {name == "sgp_infiniband"}

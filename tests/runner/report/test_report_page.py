@@ -17,6 +17,7 @@ import pytest
 from fake_runs import write_run
 from typer.testing import CliRunner
 
+from distsgd.runner.claims.checks import CHECKS
 from distsgd.runner.claims.published import beside_measured
 from distsgd.runner.commands import report
 from distsgd.runner.configuration.resolve import resolve
@@ -102,7 +103,7 @@ def test_published_values_are_hollow_markers() -> None:
 
 @pytest.mark.slow
 def test_each_cost_has_its_own_panels_and_a_method_looks_the_same_in_all() -> None:
-    study = catalogue.load("gossip/error_against_time")
+    study = catalogue.load("gossip/fixed_batch")
     cells = [cell for cell in cells_of(study, "virtual") if (cell["nodes"], cell["seed"]) == (8, 0)]
     runs, _ = found(cells, study.preset("virtual"), [RESULTS / "showcase"])
     [(_, figure)], _ = figures_of(study, "virtual", runs)
@@ -186,18 +187,17 @@ def test_it_says_what_is_claimed_and_how_it_was_measured(page: str) -> None:
     assert paper_setting("sgp") in html.unescape(page)
     assert "not finished" not in page
     assert "<th>the paper's system</th><th>today's system</th>" in page
-    assert re.findall('alt="Where (.*?) holds', page) == ["sgp-speed", "sgp-scaling", "sgp-latency"]
+    assert re.findall('alt="Where (.*?) holds', page) == [name for name in CHECKS if "sgp" in name and CHECKS[name].systems]
     assert all(html.escape(row["source"]).replace("&#x27;", "&#39;") in page for row in rows("systems")[:11])
 
 
 @pytest.mark.slow
-def test_nothing_recalled_is_shown_as_published(page: str) -> None:
+def test_all_values_of_sgp_are_from_its_text(page: str) -> None:
     table = beside_measured("sgp", "virtual", [RESULTS / "showcase"])
     assert table is not None
     shown = {row[1].value for row in table.rows}
-    assert {"about 1.6 h", "over 5 h", "88.6 %", "76.2 % †", "420 ms"} <= shown
-    assert not {"22.0 h", "11.8 h", "75.0 %"} & shown
-    assert {row["mark"] for row in rows("sgp")} == {"text", "second"}
+    assert {"about 1.6 h", "over 5 h", "88.6 %", "76.2 %", "22.0 h", "420 ms"} <= shown
+    assert {row["mark"] for row in rows("sgp")} == {"text"}
 
 
 def test_a_run_of_ones_own_beside_the_studys_changes_nothing_that_is_measured(tmp_path: Path) -> None:
@@ -292,7 +292,7 @@ def test_accuracies_of_the_papers_own_tasks_are_held_against_the_published_ones(
     run_elsewhere(cell, tmp_path, top1_mean_model=0.77)
     table = beside_measured("sgp", "paper", [tmp_path])
     assert table is not None
-    assert ["76.2 % †", "77.00 %", "+0.80 points"] in [[str(cell.value) for cell in row[1:4]] for row in table.rows]
+    assert ["76.2 %", "77.00 %", "+0.80 points"] in [[str(cell.value) for cell in row[1:4]] for row in table.rows]
 
 
 @pytest.mark.slow

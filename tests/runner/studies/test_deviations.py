@@ -120,8 +120,7 @@ def test_what_is_unverified_of_a_papers_setting_is_said() -> None:
     groups = {name.partition("/")[0] for name in catalogue.names()}
     papers = {group for group in groups if has_paper_setting(group)}
     assert groups - papers == {"text", "communication", "sizes", "questions", "relaysgd"}
-    for paper in papers:
-        assert "unverified" in paper_setting(paper)
+    assert {paper for paper in papers if "unverified" not in paper_setting(paper)} == {"sgp", "gossip"}  # read in full
 
 
 def test_an_added_method_is_held_against_the_papers_preset() -> None:

@@ -66,7 +66,8 @@ def collisions(figure):
 def test_real_runs_on_few_nodes_stand_beside_all_published_values(scale):
     figure = drawn(scale=scale)
     for method in METHODS:
-        rows = [row for row in published.rows("sgp") if (row["algorithm"], row["metric"]) == (method, "iteration_time")]
+        wanted = {"algorithm": method, "metric": "iteration_time", "network": "10GbE"}
+        rows = [row for row in published.rows("sgp") if wanted.items() <= row.items()]
         nodes, times = lines(figure)[f"{method}, published (Assran et al. 2018)"].get_data()
         assert [*nodes] == [4, 8, 16, 32]
         assert [*times] == pytest.approx([float(row["value"]) for row in rows])

@@ -113,7 +113,7 @@ def test_a_typed_size_runs_each_seed_once(nodes, is_batched):
 
 def test_what_is_typed_has_the_rate_that_was_found_for_it() -> None:
     def rate(*typed: str) -> float:
-        lines = lines_of("experiment=gossip/error_against_time", "algorithm=easgd", *typed)
+        lines = lines_of("experiment=gossip/fixed_batch", "algorithm=easgd", *typed)
         [words] = {word for line in lines if "nodes=8" in line or typed for word in line if "reference_lr" in word}
         return float(words.partition("=")[2])
 
