@@ -193,7 +193,8 @@ class Evidence:
         matching, so_far = self._settings, ""
         for key, value in wanted.items():
             if (so_far := f"{so_far} {key}={value!r}") not in self.matches:
-                self.matches[so_far] = [(run, settings) for run, settings in matching if settings.get(key) == value]
+                absent = False if value is False else None  # a run that is older than a switch has it off
+                self.matches[so_far] = [(run, own) for run, own in matching if own.get(key, absent) == value]
             matching = self.matches[so_far]
         found = [run for run, _ in matching]
         if (differing := _differing([settings for _, settings in matching])) and _ambiguous(found):
