@@ -47,7 +47,8 @@ def config_of(run: Run) -> Config:
 
 def is_reference(config: Config) -> bool:
     """Return whether a run has links of its own, as the InfiniBand that SGP's Ethernet is compared with."""
-    return "cluster.inter.bandwidth" in config.typed or config.choices["cluster"] == SGP_INFINIBAND["cluster"]
+    is_sgps = all(config.choices[group] == SGP_INFINIBAND[group] for group in ("cluster", "cost"))
+    return is_sgps or "cluster.inter.bandwidth" in config.typed
 
 
 @cache

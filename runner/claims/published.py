@@ -50,7 +50,7 @@ SIMULATED = [
     "Our accuracies come from a smaller dataset and model, so no difference is shown.",
 ]
 SGP_NOTES = [
-    "Times, speed-up and efficiency are simulated for the paper's systems (cluster=sgp_2018 or sgp_2018_infiniband, "
+    "Times, speed-up and efficiency are simulated for the paper's systems (cluster=sgp_2018 or infiniband_100g, "
     "and cost=resnet50_v100_2018). One number for AllReduce is calibrated on 4 and 8 nodes, and we knew all published "
     "times.",
     "The last times per iteration are from the later SlowMo paper, which probably used NCCL. So we compare them with "

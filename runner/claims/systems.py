@@ -54,7 +54,7 @@ RDMA: Named = {"100 Gbit/s": _links("cloud_100g", 2e-6)}
 
 _SGP_2018: Conditions = {"cost": "resnet50_v100_2018"} | _gradient(228)["228 ms"]
 SGP_ETHERNET = _SGP_2018 | _links("sgp_2018", 5e-5, 0.956) | {"cluster__add_bandwidth": 9.4e8}
-SGP_INFINIBAND = _SGP_2018 | _links("sgp_2018_infiniband", 2e-6)
+SGP_INFINIBAND = _SGP_2018 | _links("infiniband_100g", 2e-6)
 SGP: Systems = {
     PAPER: System({"recursive doubling, additions at 0.94 GB/s": SGP_ETHERNET}, _gradient(228)),
     TODAY: _today({"cost": "resnet50_a100_fp16"}, {"10 Gbit/s": _links("cloud_10g", 5e-5, 0.956)}),

@@ -6,14 +6,14 @@ notes:
       results_dir.
     timing: A run's settings do not say which network it used. If you also run on Ethernet, give these runs their own
       results_dir.
-    virtual: Nothing is calibrated on the paper's InfiniBand. Our GPUs are all equally fast, so the seeds take equally long.
+    virtual: The links are ideal, and nothing passes through the host, as with GPUDirect. Our GPUs are all equally fast, so the seeds take equally long.
     laptop: The processes share this machine, and use no network.
 table: {by: [method, nodes], values: [top1, iteration_time_s, samples_per_s, training_time_s]}
 figures:
   - {x: nodes, y: time_per_iteration, by: [algorithm], published: sgp_infiniband}
   - {x: nodes, y: samples_per_s, by: [algorithm], published: sgp_infiniband}
 common:
-  virtual: cluster=sgp_2018_infiniband cost=resnet50_v100_2018 problem.batched=true evaluation.every=12
+  virtual: cluster=infiniband_100g cost=resnet50_v100_2018 problem.batched=true evaluation.every=12
 paper: &paper
   - methods: [algorithm=allreduce, algorithm=sgp topology.both_ways=true]
     sizes: ["nodes=4,16 seed=range(5)", "nodes=8,32 seed=0"]
