@@ -89,7 +89,8 @@ def runs_behind(check: Check, evidence: Evidence, case: Conditions) -> list[Run]
 def cell(check: Check, answers: Sequence[Answer]) -> tuple[str, str]:
     """Return the verdict, with the main number of a single statement or else how many statements hold."""
     outcome = outcome_of(answers, check.combine)
-    return outcome.verdict, outcome.holding.replace(" of ", "/") or _short(spanned(answers)[0].high)
+    counted = [answer for answer in answers if not answer.beside]
+    return outcome.verdict, outcome.holding.replace(" of ", "/") or _short(spanned(counted)[0].high)
 
 
 def _short(number: float) -> str:

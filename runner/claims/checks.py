@@ -19,6 +19,7 @@ class Check:
     combine: Combine = every  # whether every part must hold, or just one
     measured: Callable[[Evidence, Evidence], Iterable[Answer]] | None = None  # the check on emulated hosts
     systems: Systems | None = None  # only a claim about time has them
+    system: str = "any system"  # without `systems`, where its verdict applies
     sizes: tuple[int, ...] = ()  # the numbers of nodes in its map, if other hardware would need more training
     explanation: str = ""  # what drives the numbers, whatever the verdict is
 
@@ -30,6 +31,7 @@ class Check:
         return [*dict.fromkeys(replace(each, system=key) if each.assumption else each for key, each in found)]
 
 
+_ONLY_PAPERS = systems.LABELS[systems.PAPER]  # asynchronous methods learn differently on each system
 _HIER_AVG = "hier_avg/trial hier_avg/confirmation hier_avg/systems hier_avg/time_per_iteration"
 CHECKS = {
     "sgp-speed": Check(
@@ -73,28 +75,26 @@ CHECKS = {
     "jin-small": Check(
         "gossip/error_against_time",
         gossip.small,
-        systems=systems.GOSSIP,
-        sizes=gossip.SMALL,
+        system=_ONLY_PAPERS,
         explanation="On our ideal links, skipping the all-reduce saves little time. The paper does not give its times.",
     ),
     "jin-large": Check(
         "gossip/error_against_time",
         gossip.large,
-        systems=systems.GOSSIP,
-        sizes=gossip.LARGE,
+        system=_ONLY_PAPERS,
         explanation="The global batch grows with the nodes, so both methods take fewer steps on more of them.",
     ),
-    "jin-elastic": Check("gossip/error_against_time", gossip.elastic),
+    "jin-elastic": Check("gossip/error_against_time", gossip.elastic, system=_ONLY_PAPERS),
     "jin-failures": Check(
         "gossip/system_times gossip/failures gossip/clusters",
         gossip.failures,
-        systems=systems.GOSSIP_TIMES,
+        systems=systems.GOSSIP,
         explanation="Gossip does not wait for a slow worker, though that worker still needs longer for a fixed quota.",
     ),
     "jin-server": Check(
         "gossip/system_times gossip/contention gossip/clusters",
         gossip.server,
-        systems=systems.GOSSIP_TIMES,
+        systems=systems.GOSSIP,
         explanation="If workers communicate at every step, all their models pass through the server's one link.",
     ),
     "hier-k2": Check(

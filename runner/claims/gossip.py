@@ -20,10 +20,8 @@ from distsgd.runner.claims.assumptions import (
 )
 from distsgd.runner.claims.evidence import Evidence, Values, by_seed
 from distsgd.runner.claims.paired import higher
-from distsgd.runner.claims.systems import GOSSIP, PAPER
 
 FEW, MANY = 8, 128
-SMALL, LARGE = (FEW, 16, 32), (32, 64, MANY)  # the numbers of nodes in the two claims
 METHODS: Named = {
     "allreduce": {"algorithm": "allreduce"},
     "elastic (tau=1)": {"algorithm": "eamsgd", "algorithm__tau": 1},
@@ -108,58 +106,53 @@ def _slowdown(evidence: Evidence, fault: str, where: str, cluster: Conditions, m
     return Answer(positive(more), longer(factors), len(more), fault, where, effects=effects)
 
 
-def _trained(name: str, nodes: int, system: Conditions) -> Conditions:
-    """Select the runs of a method. Only allreduce can overlap communication with the backward pass."""
-    wanted = TRAINED | METHODS[name] | system | {"nodes": nodes}
-    return {key: value for key, value in wanted.items() if name == "allreduce" or key != "cost__overlap_backward"}
+def _trained(name: str, nodes: int) -> Conditions:
+    return TRAINED | METHODS[name] | {"nodes": nodes}
 
 
-def _ahead(evidence: Evidence, pair: Sequence[str], nodes: int, system: Conditions, assumption: str) -> Answer:
+def _ahead(evidence: Evidence, pair: Sequence[str], nodes: int) -> Answer:
     """Test whether the first method has the higher top-1 over time, until the rate of either drops."""
-    sides = {name: _trained(name, nodes, system) for name in pair}
+    sides = {name: _trained(name, nodes) for name in pair}
     whole_s = min(min(evidence.measured("training_time_s", **side).of.values()) for side in sides.values())
     heights = {name: evidence.height_until(AT_FIRST_RATE * whole_s, **side) for name, side in sides.items()}
-    answer = higher(heights, f"{' against '.join(pair)}, {nodes} nodes", assumption)
+    answer = higher(heights, f"{' against '.join(pair)}, {nodes} nodes")
     return replace(answer, numbers=f"{AT_FIRST_RATE * whole_s:.1f} s: {answer.numbers}")
 
 
-def small(evidence: Evidence, cases: Named | None = None, sizes: Sequence[int] = SMALL) -> Iterator[Answer]:
+def small(evidence: Evidence) -> Iterator[Answer]:
     """Until the rate first drops, the paper's leading methods have a higher top-1 than allreduce, averaged over time.
 
     They are elastic averaging with tau=10 on 8 and 16 nodes, push on 16, and pull on 32. The paper's ranking of elastic
     averaging and push is shown too. An MLP trains for 12 epochs, and all methods have one learning rate.
     """
-    for (assumption, system), nodes in itertools.product((cases or {}).items(), sizes):
-        for name in LEADING[nodes]:
-            yield _ahead(evidence, (name, "allreduce"), nodes, system, assumption)
-        if ranking := {FEW: ["elastic (tau=10)", "push"], 16: LEADING[16]}.get(nodes):
-            yield replace(_ahead(evidence, ranking, nodes, system, assumption), beside=True)
+    for nodes, names in LEADING.items():
+        yield from (_ahead(evidence, (name, "allreduce"), nodes) for name in names)
+    for nodes, ranking in {FEW: ["elastic (tau=10)", "push"], 16: LEADING[16]}.items():
+        yield replace(_ahead(evidence, ranking, nodes), beside=True)
 
 
-def large(evidence: Evidence, cases: Named | None = None, sizes: Sequence[int] = LARGE) -> Iterator[Answer]:
+def large(evidence: Evidence) -> Iterator[Answer]:
     """At 32, 64 and 128 nodes, allreduce ends with a higher top-1 than pull, after the rate has dropped twice.
 
     The paper also finds that pull has shorter iterations, which is shown too. An MLP trains for 12 epochs, and both
     methods have one learning rate.
     """
-    for (assumption, system), nodes in itertools.product((cases or {}).items(), sizes):
-        sides = {name: _trained(name, nodes, system) for name in ("allreduce", "pull")}
-        top1 = {name: evidence.measured("top1", **side) for name, side in sides.items()}
-        yield higher(top1, f"{nodes} nodes", assumption)
+    for nodes in (32, 64, MANY):
+        sides = {name: _trained(name, nodes) for name in ("allreduce", "pull")}
+        yield higher({name: evidence.measured("top1", **side) for name, side in sides.items()}, f"{nodes} nodes")
         times = {name: evidence.measured("iteration_time_s", **side) for name, side in sides.items()}
         saved = (times["allreduce"] - times["pull"]).of.values()
         part, numbers = f"{nodes} nodes, pull has shorter iterations", listed(times, ".1f", 1000, "ms")
-        yield Answer(positive(saved), numbers, len(saved), part, assumption, beside=True)
+        yield Answer(positive(saved), numbers, len(saved), part, beside=True)
 
 
 def elastic(evidence: Evidence) -> Iterator[Answer]:
     """At 16 nodes, elastic averaging with tau=1 and 10 ends with a higher validation loss than allreduce and push.
 
-    An MLP trains for 12 epochs on the paper's system, and all methods have one learning rate.
+    An MLP trains for 12 epochs, and all methods have one learning rate.
     """
-    [system] = GOSSIP[PAPER].cases.values()
     for pair in itertools.product(("elastic (tau=1)", "elastic (tau=10)"), ("allreduce", "push")):
-        losses = {name: evidence.measured("loss", **_trained(name, 16, system)) for name in pair}
+        losses = {name: evidence.measured("loss", **_trained(name, 16)) for name in pair}
         excess = losses[pair[0]] - losses[pair[1]]
         effects = (Effect.of("the loss is {} higher", excess, digits=3),)
         numbers, part = listed(losses, ".3f"), " against ".join(pair)

@@ -78,7 +78,7 @@ class Judged:
             return self.by_system
         if self.about_time:
             return {LABELS[key]: outcome for key, outcome in self.by_system.items()}
-        return {"any system": self.by_system[PAPER]} if self.by_system else {}
+        return {CHECKS[self.id].system: self.by_system[PAPER]} if self.by_system else {}
 
     def as_json(self) -> dict[str, Any]:
         return asdict(self) | {"answers": [answer.as_json() for answer in self.answers]}

@@ -60,13 +60,13 @@ SGP: Systems = {
     TODAY: _today({"cost": "resnet50_a100_fp16"}, {"10 Gbit/s": _links("cloud_10g", 5e-5, 0.956)}),
 }
 
-_MPI: Named = {"MPI, after the backward pass": {"cost__overlap_backward": False}}
-_KEPLER: Named = {"K40": {"cost": "resnet18_k40_fp32"}}
-GOSSIP_TIMES: Systems = {  # the K80s' InfiniBand is about as fast as Titan's network
-    PAPER: System(_MPI, _corners(_KEPLER, {"55 Gbit/s": _links("titan", 1.5e-6)})),
+GOSSIP: Systems = {  # the K80s' InfiniBand is about as fast as Titan's network
+    PAPER: System(
+        {"MPI, after the backward pass": {"cost__overlap_backward": False}},
+        _corners({"K40": {"cost": "resnet18_k40_fp32"}}, {"55 Gbit/s": _links("titan", 1.5e-6)}),
+    ),
     TODAY: _today({"cost": "resnet18_a100_fp16"}, RDMA),
 }
-GOSSIP: Systems = GOSSIP_TIMES | {PAPER: System(_MPI, _KEPLER)}  # the paper's network depends on the number of nodes
 
 _KEPLER_OR_PASCAL: Named = {"P100": {"cost": "resnet18_cifar_p100_fp32"}, "K80": {"cost": "resnet18_cifar_k80_fp32"}}
 HIER_AVG: Systems = {

@@ -7,8 +7,8 @@ notes:
   - The paper shows elastic averaging and push on 8 and 16 nodes, and pull on more.
   - virtual: An MLP trains on half of Fashion-MNIST. Its rate of 0.05 is the median of those that gossip/tuning chose for
       all-reduce, elastic averaging and push on 8 and 16 nodes. The design, the seeds and the tests were fixed before these runs.
-  - virtual: The paper's systems are K80s on 56 Gbit/s InfiniBand, and Titan from 32 nodes on. Today's has A100s and NCCL at
-      100 Gbit/s, with an all-reduce during the backward pass. Gradient time is proportional to the batch.
+  - virtual: The paper's systems are K80s on 56 Gbit/s InfiniBand, and Titan from 32 nodes on.
+      Gradient time is proportional to the batch.
   - A model is evaluated when the slowest worker reaches the evaluation step.
 table: {by: [method, nodes, cluster], values: [top1, loss, epoch_time_s, training_time_s, staleness_mean]}
 figures:
@@ -42,10 +42,4 @@ virtual:
     methods: [algorithm=allreduce cost.overlap_backward=false, *elastic, *push]
   - sizes: ["nodes=32,64,128 batch_size=16 cluster=titan cost=resnet18_k40_fp32 cost.seconds_per_gradient=0.1683"]
     methods: [algorithm=allreduce cost.overlap_backward=false, *pull]
-  - sizes:
-      - nodes=8 batch_size=32 cluster=cloud_100g cost=resnet18_a100_fp16 cost.seconds_per_gradient=0.03573
-      - nodes=16 batch_size=16 cluster=cloud_100g cost=resnet18_a100_fp16 cost.seconds_per_gradient=0.017865
-    methods: [algorithm=allreduce, algorithm=eamsgd algorithm.tau=10 algorithm.beta=0.8 algorithm.budget=equal, *push]
-  - sizes: ["nodes=32,64,128 batch_size=16 cluster=cloud_100g cost=resnet18_a100_fp16 cost.seconds_per_gradient=0.017865"]
-    methods: [algorithm=allreduce, *pull]
 laptop: [algorithm=allreduce, *elastic, *push, *pull]

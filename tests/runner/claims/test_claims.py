@@ -40,7 +40,7 @@ from distsgd.runner.settings.config import conf_dir
 ROOT = Path(__file__).parents[3]
 SHOWCASE = ROOT / "results/showcase"
 
-ON_SYSTEMS_ONLY = ("sasgd", "sgp-overlap", "sgp-budget", "jin-small", "jin-large")  # never with the costs of ResNet-50
+ON_SYSTEMS_ONLY = ("sasgd", "sgp-overlap", "sgp-budget")  # never with the costs of ResNet-50
 
 
 def test_welchs_interval() -> None:
@@ -338,7 +338,7 @@ def test_the_command_in_brief() -> None:
     arguments = ["claims", "--brief", "--format", "markdown", "--results-dir", str(SHOWCASE)]
     lines = CliRunner().invoke(app, arguments).stdout.splitlines()
     rows = [line for line in lines if line.startswith("|")]
-    assert len(rows) == 2 + 19
+    assert len(rows) == 2 + len(CHECKS)
     page = (SHOWCASE.parents[1] / "docs/papers.md").read_text().splitlines()
     assert [line for line in page if line in rows] == rows, "the page's table is what this command prints"
 
