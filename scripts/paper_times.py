@@ -68,7 +68,7 @@ class Time:
         return self.ours is not None and abs(self.ours / self.published - 1) <= TOLERANCE
 
     def __str__(self) -> str:
-        ours = "– | –" if self.ours is None else f"{round(self.ours, 2):g} | {100 * (self.ours / self.published - 1):+z.0f} %"
+        ours = f"{round(self.ours, 2):g} | {100 * (self.ours / self.published - 1):+z.0f} %" if self.ours else "– | –"
         return f"| {self.group.partition(' (')[0]} | {self.what} | {self.published:g} | {ours} |"
 
 

@@ -131,7 +131,9 @@ def test_each_network_is_compared_with_its_own_times_and_the_manual_quotes_them(
     cells = [[cell.value for cell in row] for row in table.rows]
     times = [row for row in cells if row[0].startswith("iteration time") and "nodes" in row[0]]
     assert (len(times), sum("InfiniBand" in row[0] for row in times)) == (20, 8)
-    assert all(float(ours[:-3]) == pytest.approx(float(theirs[:-3]), rel=0.2) for _, theirs, ours, *_ in times)
+    for what, theirs, ours, *_ in times:  # nothing is calibrated for D-PSGD or InfiniBand
+        tolerance = 0.2 if "InfiniBand" in what else 0.15 if "dpsgd" in what else 0.1
+        assert float(ours[:-3]) == pytest.approx(float(theirs[:-3]), rel=tolerance)
     assert sum("calibrated" in row[3] for row in times) == 2
     manual = (ROOT / "docs/papers.md").read_text()
     assert all(f"{theirs[:-3]}, {ours[:-3]}" in manual for _, theirs, ours, *_ in times)

@@ -269,7 +269,8 @@ def test_what_the_showcase_answers(kept: list[Judged]) -> None:
         assert each.n >= SEEDS
         assert each.reason or each.verdict in ("holds", "does not hold")
         assert each.about_time == any(answer.assumption for answer in each.answers)
-        assert [*each.by_cost] == ([*COSTS] if each.about_time and not each.id.startswith(ON_SYSTEMS_ONLY) else []), each.id
+        has_costs = each.about_time and not each.id.startswith(ON_SYSTEMS_ONLY)
+        assert [*each.by_cost] == ([*COSTS] if has_costs else []), each.id
         assert each.problems == []
         for outcome in each.by_system.values():
             for statement in (outcome, *outcome.statements):

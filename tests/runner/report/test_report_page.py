@@ -187,7 +187,8 @@ def test_it_says_what_is_claimed_and_how_it_was_measured(page: str) -> None:
     assert paper_setting("sgp") in html.unescape(page)
     assert "not finished" not in page
     assert "<th>the paper's system</th><th>today's system</th>" in page
-    assert re.findall('alt="Where (.*?) holds', page) == [name for name in CHECKS if "sgp" in name and CHECKS[name].systems]
+    about_time = [name for name, check in CHECKS.items() if name.startswith("sgp") and check.systems]
+    assert re.findall('alt="Where (.*?) holds', page) == about_time
     assert all(html.escape(row["source"]).replace("&#x27;", "&#39;") in page for row in rows("systems")[:11])
 
 
