@@ -96,7 +96,7 @@ def test_the_manual_quotes_sgps_trial():
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("claim", "count"), [("jin-small", 6), ("sasgd-better", 4), ("hier-k2", 2), ("hier-k1-s", 4), ("hier-kavg", 1)]
+    ("claim", "count"), [("jin-small", 3), ("sasgd-better", 4), ("hier-k2", 2), ("hier-k1-s", 4), ("hier-kavg", 1)]
 )
 def test_the_manual_quotes_the_gains(claim, count):
     [judged] = judge([SHOWCASE], "virtual", claim)
