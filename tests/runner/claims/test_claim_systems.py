@@ -143,9 +143,10 @@ def test_each_network_is_compared_with_its_own_times_and_the_manual_quotes_them(
 @pytest.mark.slow
 def test_the_kept_page_has_todays_times_of_sgp(monkeypatch):
     monkeypatch.syspath_prepend(ROOT / "scripts")
-    script = runpy.run_path(str(ROOT / "scripts/paper_times.py"))
+    import paper_times
+
     page = (ROOT / "results/simulator/paper_times.md").read_text().splitlines()
-    assert {*map(str, script["of_sgp"]())} <= {*page}
+    assert {*map(str, paper_times.of_sgp())} <= {*page}
 
 
 @pytest.mark.slow

@@ -359,7 +359,7 @@ def test_where_there_are_no_kept_runs_those_that_come_along_answer(tmp_path: Pat
 def test_the_command_for_programs() -> None:
     done = CliRunner().invoke(app, ["claims", "--format", "json", "--results-dir", str(SHOWCASE.parent)])
     rows = json.loads(done.stdout)
-    assert len(rows) == 19
+    assert len(rows) == len(CHECKS)
     for row in rows:
         assert {"id", "verdict", "n", "clock", "scale", "command", "by_cost", "answers", "reason"} <= set(row)
         assert row["verdict"] == row["by_system"]["paper"]["verdict"]

@@ -57,7 +57,8 @@ def test_of_lines_that_are_alike_the_one_on_as_many_nodes_is_held_against() -> N
     assert "cost.overlap_backward=false of the simulated cluster: allreduce" in found
     assert "batch_size 32 (scale=paper: 8): 32 nodes" in found
     study = catalogue.load("gossip/assumptions")  # has no scale=paper; the paper's batch depends on the nodes
-    found = deviations_of(study, [cell for cell in cells_of(study, "virtual") if cell["seed"] == 0])
+    cells = [cell for cell in cells_of(study, "virtual") if cell.choices["algorithm"] != "gossip_push"]  # only 8, 16
+    found = deviations_of(study, [cell for cell in cells if cell["seed"] == 0])
     assert not [line for line in found if line.startswith(("batch_size", "nodes"))]
 
 
