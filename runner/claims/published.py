@@ -42,6 +42,7 @@ SGP_RUNS: Named = {  # by their names in sgp.csv
 }
 SGP_UNITS = {"hour": "h", "percent": "%", "percentage point": "points", "ratio": "times"}
 SGP_EPOCHS = 90  # of all but the longer runs in its Table 5
+SGP_LATE_DROPS = [90, 180, 240]  # these tell the longer runs from the others, also at scale=timing
 DILOCO_BASELINE = "8 times the batch"
 SIMULATED = [
     "Our times are simulated for ResNet-50 on V100 GPUs and ideal 10 Gbit/s Ethernet.",
@@ -191,8 +192,9 @@ class Comparison:
         """Return the real runs of the usual length, or the longer ones."""
         if not self.same_task:
             return self.evidence
-        runs = ((run, configured.whole(RunFolder(run.folder).config_file)) for run in self.evidence.runs)
-        return Evidence([run for run, config in runs if (config.epochs > SGP_EPOCHS) == _is_longer(row)])
+        configs = ((run, configured.whole(RunFolder(run.folder).config_file)) for run in self.evidence.runs)
+        longer = {run.folder for run, config in configs if config.schedule.get("milestones") == SGP_LATE_DROPS}
+        return Evidence([run for run in self.evidence.runs if (run.folder in longer) == _is_longer(row)])
 
     def _sgp_runs(self, row: Row) -> Conditions:
         task: Conditions = {"seeds": 1, "dataset": "imagenet"} if self.same_task else {}

@@ -13,14 +13,17 @@ common:
   timing: nodes=32 seed=0
   virtual: nodes=32 evaluation.every=3 optimizer.reference_lr=0.025 problem.batched=true cluster=sgp_2018 cost=resnet50_v100_2018
   laptop: nodes=4 seed=0 evaluation.every=3 optimizer.reference_lr=0.4
-paper: &paper
+paper:
   - algorithm=allreduce
-  - methods:
+  - methods: &methods
       - &adpsgd algorithm=adpsgd algorithm.random_neighbour=true
       - algorithm=sgp topology.both_ways=true
       - algorithm=osgp algorithm.merge=exact topology.both_ways=true
     length: ["epochs=270 schedule.milestones=[90,180,240]"]
-timing: *paper
+timing:
+  - algorithm=allreduce
+  - methods: *methods
+    schedule: ["schedule.milestones=[90,180,240]"]
 virtual:
   - algorithm=allreduce seed=range(20,28)
   - methods:
