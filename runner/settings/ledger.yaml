@@ -2039,36 +2039,6 @@ cluster/infiniband_56g:
   compute.sleep_ranks: []
   compute.sleep_low_s: 0.0
   compute.sleep_high_s: 0.3
-cluster/sgp_2018_infiniband:
-  gpus_per_node: 8
-  inter.latency_s: 2.0e-06
-  inter.bandwidth: 12500000000.0
-  inter.efficiency: 1.0
-  inter.loss: 0.0
-  inter.window_bytes: null
-  intra.latency_s: 1.0e-05
-  intra.bandwidth: 100000000000.0
-  intra.efficiency: 1.0
-  intra.loss: 0.0
-  links: []
-  regions: null
-  core_bandwidth: null
-  protocol: eager
-  reduction: gloo
-  add_bandwidth: null
-  host_bandwidth: null
-  reduction_link: null
-  compute._target_: runner.cluster.compute.Compute
-  compute.seconds: 0.005
-  compute.distribution: constant
-  compute.sigma: 0.1
-  compute.trace_sha256: null
-  compute.slow: null
-  compute.transient_probability: 0.0
-  compute.transient_factor: 1.0
-  compute.sleep_ranks: []
-  compute.sleep_low_s: 0.0
-  compute.sleep_high_s: 0.3
 dataset/huggingface:
   _target_: runner.data.huggingface.huggingface
   name: null
