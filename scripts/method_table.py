@@ -124,7 +124,7 @@ def count(option: str) -> tuple[list[dict[str, float]], dict[str, float]]:
 
     def yielded(worker: VirtualWorker, x: torch.Tensor) -> None:
         mine = counts[worker.rank]
-        mine["steps"] += config.round_steps if config.is_federated else 1
+        mine["steps"] += (config.is_federated and config.round_steps) or 1
         mine["bytes"] = worker.breakdown.bytes_sent
         if mine["steps"] % steps == 0:
             marks.setdefault(mine["steps"], Counter()).update(mine)

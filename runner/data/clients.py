@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from functools import cached_property, lru_cache
+from typing import Any
 
 import numpy as np
 import torch
@@ -86,8 +87,8 @@ class Visits(Clients):
     samples joins the one before it. With `whole`, each batch is the whole shard.
     """
 
-    def __init__(self, *arguments: object, by_epochs: bool, whole: bool, least: int, **settings: object) -> None:
-        super().__init__(*arguments, **settings)  # type: ignore[arg-type]
+    def __init__(self, *arguments: Any, by_epochs: bool, whole: bool, least: int) -> None:
+        super().__init__(*arguments)
         self.stride, self.by_epochs, self.whole, self.least = ROUND_DRAWS, by_epochs, whole, least
         self._later_pass = lru_cache(maxsize=2 * self.workers)(self._permute)
 
@@ -131,10 +132,9 @@ class Shards(Roster):
         if isinstance(sampler, Clients):
             self.period, self.stride, self.forgets = sampler.period, sampler.stride, sampler.forgets
             self.passes_feedback = sampler.passes_feedback
+        self.sizes = self._sizes()
 
-    @cached_property
-    def sizes(self) -> list[int]:
-        """The samples of each client."""
+    def _sizes(self) -> list[int]:
         sizes = [
             each.numel() if isinstance(each, Tensor) else len(each) for each in getattr(self._sampler, "shards", ())
         ]

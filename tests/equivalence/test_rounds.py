@@ -6,20 +6,23 @@ from itertools import combinations
 
 import pytest
 import torch
-from harness import ONE_BY_ONE, configure, relative, run, simulated_run
+from harness import ONE_BY_ONE, configure, planned_runs, relative, run, run_processes, simulated_run
 from refusals import refused
 from safetensors.torch import load_file
 from torch.nn.utils import parameters_to_vector
 
 from distsgd.algorithms.fedavg import FedAvg
-from distsgd.runner.configuration.factories import make_model
+from distsgd.core.conf.build import build
+from distsgd.runner.configuration.factories import make_model, make_span
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.files import read_rows
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.schedules import Exponential, Span
 from distsgd.runner.simulator.events.simulation import Simulation
 from distsgd.runner.simulator.run import simulate
 from distsgd.runner.simulator.stacked import stack
 from distsgd.runner.simulator.task import Task
+from distsgd.runner.training.train import train
 
 CPU, ROUNDS, RATE = torch.device("cpu"), 5, 0.05
 BASE = f"""nodes=3 gpus_per_node=1 clients=7 rounds={ROUNDS} sampling=dirichlet optimizer.lr={RATE} schedule=constant
@@ -213,6 +216,34 @@ def test_error_feedback_follows_the_client_of_a_method_with_steps():
     simulation.run(after_step)
     simulation.close()
     assert len(seen) > 3
+
+
+@pytest.mark.multiproc
+@pytest.mark.slow
+@pytest.mark.parametrize("line", [LINES[5], OTHERS[0], OTHERS[4]])
+def test_what_clients_own_outlasts_a_checkpoint_of_real_processes(line, tmp_path):
+    config = configured(line, "launcher=local")
+    config["checkpoint_every"] = 3 * config.round_steps
+    models = []
+    for _ in range(2):
+        RunFolder(tmp_path).summary_file.unlink(missing_ok=True)
+        run_processes(train, config.ranks, config, tmp_path, CPU)
+        models.append(flat(load_file(tmp_path / "model.safetensors")))
+        assert checkpoints.newest(tmp_path)["step"] == 3 * config.round_steps
+    assert torch.equal(*models)
+
+
+def test_rounds_count_the_length_and_the_schedule_unless_the_method_has_that_setting():
+    def planned(line):
+        return planned_runs([*line.split(), "launcher=simulated", "dry_run=true"])[0].config
+
+    gossip = planned("algorithm=sgp rounds=2")
+    assert (gossip.algorithm["rounds"], gossip.rounds) == (2, None)
+    config = planned("algorithm=fedavg period=3 rounds=9 schedule=steps warmup_rounds=2 milestone_rounds=[4] gamma=0.5")
+    factor = build(config.schedule, "schedule", make_span(config, round(27 / config.epochs)))
+    assert config.steps == 27
+    assert [factor(step) for step in (6, 11, 12)] == [1, 1, 0.5]
+    assert [Exponential(Span(9, 7, 1, 3), gamma=0.5)(step) for step in (0, 2, 3, 6)] == [1, 1, 0.5, 0.25]
 
 
 def test_each_client_has_its_own_quadratic(tmp_path):

@@ -28,6 +28,7 @@ from distsgd.core.network.sockets import Address
 from distsgd.runner.main import main
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runs.metrics import with_todays_names
 from distsgd.runner.training.train import train
 
 __all__ = ["server", "url"]
@@ -75,6 +76,7 @@ def test_a_run_is_found_and_resumes_from_its_checkpoint(commit, name):
     assert whole[0][-1]["step"] > SAVED_STEP
     for rows, old_rows in zip(numbers(run), whole, strict=True):
         for row, old in zip(rows, old_rows, strict=True):
+            row, old = with_todays_names(row), with_todays_names(old)
             for key, value in old.items():
                 is_computed = isinstance(value, float) and old["step"] >= SAVED_STEP
                 assert row[key] == (close_to(value) if is_computed else value), (key, old["step"])
