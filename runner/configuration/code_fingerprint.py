@@ -79,11 +79,15 @@ def sources_of(config: Config, group: str) -> dict[str, Source]:
 
 
 def modules_of_workers(config: Config) -> list[str]:
-    """Return the names of the user's Python files that a worker's own parts may import."""
+    """Return the names of the user's Python files that a worker's own parts may import.
+
+    Folders without __init__.py count too if they are inside such a package, because they belong to one import of it.
+    """
     groups = [group for group in OF_WORKERS if config.code and config.get(group)]
     found = {name: source for group in groups for name, source in sources_of(config, group).items()}
     found.pop("__main__", None)
-    return sorted(name for name, source in found.items() if is_own(name) and source.path.suffix == ".py")
+    files = {name for name, source in found.items() if is_own(name) and source.path.suffix == ".py"}
+    return sorted({each for name in files for each in _with_parents(name) if not files.isdisjoint(_with_parents(each))})
 
 
 def _reached(waiting: list[str], followed: Container[str], config: Config) -> dict[str, Source]:

@@ -349,6 +349,20 @@ def test_each_worker_draws_its_own_noise(helper, method_with, tmp_path):
     assert configure(*line.split()).corrections == ["shared_generators"]
 
 
+@pytest.mark.parametrize("package", ["library", "library/rules"])
+def test_each_worker_imports_through_folders_that_have_no_init(package, method_with, tmp_path):
+    (tmp_path / "library/rules/inner").mkdir(parents=True)
+    (tmp_path / package / "__init__.py").touch()
+    (tmp_path / "library/rules/inner/counter.py").write_text("import itertools\nCOUNT = itertools.count()")
+    line = method_with("next(library.rules.inner.counter.COUNT)", "import library.rules.inner.counter")
+    try:
+        [(summary, evaluations, _)] = make(tmp_path / "runs", [line], "false")
+    finally:
+        for name in [name for name in sys.modules if name.partition(".")[0] == "library"]:
+            del sys.modules[name]
+    assert (summary["engine"], evaluations[-1]["consensus_distance"] < 1e-3) == ("events", True)
+
+
 def test_a_generator_that_the_method_does_not_use_changes_nothing(method_with, tmp_path):
     line = method_with("0", "def split(seed):\n    return np.random.default_rng(seed).permutation(9)")
     assert make(tmp_path / "runs", [line])[0][0]["engine"] == "stacked"
