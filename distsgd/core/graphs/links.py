@@ -189,8 +189,9 @@ def _ranks(nodes: Iterable[Hashable]) -> tuple[dict[Hashable, int], list[str]]:
     numbers = {node: whole_number(node) for node in dict.fromkeys(nodes)}
     if not numbers:
         raise GraphError("has no nodes")
+    are_names = {*numbers.values()} == {None}
     for node in numbers:
-        if is_missing(str(node)):
+        if is_missing(str(node)) and not (are_names and str(node).istitle()):  # Nan is a name, unlike nan and NaN
             raise GraphError(f"has the node {node}, which stands for a missing value; give it a number or a name")
     if None in numbers.values():
         _refuse_two_spellings(numbers)

@@ -258,6 +258,8 @@ def test_a_note_says_how_a_file_was_understood(text, options, expected, said, tm
         ("0 1 0.2\n1 2", ["no weight", "line 2"]),
         ("from,to\n", "empty"),
         ("from,to\n0,1\n1,NaN", "node NaN"),
+        ("from,to\n0,1\n1,Nan", "node Nan"),
+        ("a b\nb NaN", "node NaN"),
         ("a b\nb inf", "node inf"),
         (",a,b\na,0,1\nb,#REF!,0", ["line 3", "#REF!"]),
         (",a,b,c\na,0,1,0\nb,1,0,1\nc,0,1,0\nd,0,1,1", "4 rows of 3"),
@@ -324,3 +326,9 @@ def test_no_text_crashes(tmp_path_factory, pieces):
 def test_thousands_of_nodes(form, tmp_path):
     write(form, nx.cycle_graph(2000), tmp_path / "graph")
     assert read(tmp_path / "graph").at(0).outgoing[1999].keys() == {0, 1998}
+
+
+@pytest.mark.parametrize("text", ["Source,Target,weight\nAnn,Nan,3\nNan,Bob,4", "Ann Nan\nNan Bob"])
+def test_a_node_may_have_the_name_nan(text, tmp_path):
+    (tmp_path / "graph.csv").write_text(text)
+    assert np.allclose(matrix(read(tmp_path / "graph.csv").at(0)), metropolis(nx.path_graph(3)))
