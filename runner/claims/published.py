@@ -208,7 +208,8 @@ class Comparison:
         if row["network"] == INFINIBAND:
             return self.evidence.trained("iteration_time_s", **conditions | systems.SGP_INFINIBAND).mean
         if row["algorithm"] in ("allreduce", "sgp", "dpsgd"):  # sgp/scaling times these without training
-            return self.evidence.measured("iteration_time_s", **sgp.PLAIN | conditions | systems.SGP_ETHERNET).mean
+            timed: dict[str, Any] = sgp.PLAIN | conditions | systems.SGP_ETHERNET
+            return self.evidence.measured("iteration_time_s", **timed).mean
         return self.evidence.trained("iteration_time_s", **conditions | systems.SGP_ETHERNET).mean
 
     def slowmo_lines(self) -> Iterator[list[str]]:

@@ -194,7 +194,7 @@ def test_an_unknown_name_in_a_table_or_figure_is_refused(text: str, conf: Path) 
 
 def test_what_runs_say_of_themselves_can_be_asked_for() -> None:
     known = {*SETTINGS, *METRICS, "staleness", "status", "group"}  # which make no rows
-    known |= {"engine", "gradient_backend", "evaluation_count"}  # how a run was computed
+    known |= {"engine", "gradient_backend", "evaluation_count", "corrections"}  # how a run was computed
     for run in finished("sgp/virtual", [RESULTS])[0].values():
         assert run.values.keys() <= known
 
