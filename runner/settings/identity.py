@@ -162,8 +162,9 @@ def _group_values(config: Settings, group: str) -> dict[str, Any]:
         values = {key: value for key, value in values.items() if key not in OF_READER}
     if group == "problem" and values.get("batched") == "auto":  # it only rounds differently than the ledger's false
         del values["batched"]
-    if group == "problem" and "loss._target_" in values:  # as people type it
-        values = {"loss": values.pop("loss._target_")} | values
+    for function in ("scores", "loss") if group == "problem" else ():
+        if f"{function}._target_" in values:  # as people type it
+            values = {function: values.pop(f"{function}._target_")} | values
     if naming.is_file(config[group]):
         values = {key: value for key, value in values.items() if key not in naming.OF_READING}
     if group == "cost" and not config.compression:

@@ -50,9 +50,9 @@ def watched(config: Config, seconds: list[float]) -> tuple[Simulation, list[Any]
     steps: list[Any] = []
     begin = simulation.source.begin
 
-    def noting(x: Any, processes: Any, slot: int, draw: int) -> Work:
+    def noting(x: Any, processes: Any, slot: int, draw: int, plus: Any) -> Work:
         asked.append((processes[0] // simulation.gpus_per_worker, slot, draw))
-        return begin(x, processes, slot, draw)
+        return begin(x, processes, slot, draw, plus)
 
     def yielded(worker: VirtualWorker, x: Any) -> None:
         steps.append((worker.rank, worker.step, worker.lr))
