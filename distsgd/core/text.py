@@ -9,7 +9,10 @@ from distsgd.errors import ConfigError
 
 ENCODINGS = ["utf_8", "utf_16", "utf_32", "cp1252"]  # the first that fits all bytes is taken
 MOST_CHAOS = 0.6  # the library's measure of nonsense, for Windows-1252. Other alphabets have more, and short lists less
-UTF8_SIGNS = re.compile(rb"\xc3[\x80-\xbf]|\xe2\x80")  # its accents and quotes, which may be too rare to count as chaos
+NOT_WESTERN = re.compile(
+    rb"[\xc2\xc3][\x80-\xbf]|\xe2[\x80-\x9e][\x80-\xbf]|\xf0\x9f|(?:[\xc4-\xef][\x80-\xbf]+){2}|[\xc0-\xff]{5}"
+)
+"""UTF-8's accents, symbols, emoji and words, and a code page's words. Amid English, they are too rare to be chaos."""
 SAVE = "save it as UTF-8 (in a spreadsheet: CSV UTF-8)"
 GUESSED = (
     "is not UTF-8, so it is read as Windows-1252, like any such file beside it; if that is wrong, save it as UTF-8"
@@ -28,7 +31,7 @@ def decoded(data: bytes, path: Path) -> str:
 
     matches = from_bytes(data, threshold=math.inf, cp_isolation=ENCODINGS, preemptive_behaviour=False)
     match = min(matches, key=lambda each: ENCODINGS.index(each.encoding), default=None)
-    if match is None or (match.encoding == "cp1252" and (match.chaos > MOST_CHAOS or UTF8_SIGNS.search(data))):
+    if match is None or (match.encoding == "cp1252" and (match.chaos > MOST_CHAOS or NOT_WESTERN.search(data))):
         raise ConfigError(path, ..., _cause(data), f"delete a cut letter, or {SAVE}")
     if "\0" in str(match):
         raise ConfigError(path, ..., "is not text (it contains null bytes)", f"{SAVE}, or restore a copy")

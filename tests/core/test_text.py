@@ -55,7 +55,19 @@ def test_the_place_of_a_cut_letter_is_named(sentence, mark, before, after, saved
         saved(head + "ñ".encode()[:1] + b"\n" * bool(after) + sentence.encode() * after)
 
 
-@pytest.mark.parametrize("text", ["é", "Zürich,Genève\n", "a;b\nSão Paulo;25°C\n", "“Groß“ – 5 €\n", RARE_ACCENT])
+@pytest.mark.parametrize(
+    "rare",
+    [*(f"{each}\n".encode() + b"\xe2" for each in ("😀", "°", "→", "한국")), SENTENCES["cp1251"].encode("cp1251")],
+)
+def test_little_of_another_encoding_amid_english_is_refused(rare, saved, tmp_path):
+    with refused(tmp_path / "mine.yaml", mentions=["cut", "encoding"]):
+        saved(b"All is well that ends well.\n" * 300 + rare)
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["é", "Zürich,Genève\n", "a;b\nSão Paulo;25°C\n", "“Groß“ – 5 €\n", "«\xa0Il a été créé\xa0»\n", RARE_ACCENT],
+)
 def test_short_lists_from_excel_and_notes_from_notepad(text, saved):
     assert saved(text.encode("cp1252")) == text
 
