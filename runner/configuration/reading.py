@@ -19,6 +19,10 @@ NAMED = re.compile(
     rb"""\b(?:environ(?:\.get)?|getenv)[\[(]\s*["'](\w+)["']|["'](\w+)["'] (?:not )?in [\w.]*environ\b"""
 )
 ASSIGNED = re.compile(rb"""\benviron\[["'](\w+)["']\]\s*=[^=]""")
+DEFAULTED = re.compile(  # an assignment that keeps the shell's value
+    rb"""(?m)\benviron\[["'](\w+)["']\]\s*=\s*[\w.]*get(?:env)?\(["']\1["'][^()]*\)\s*(?:#|$)"""
+    rb"""|["'](\w+)["'] not in [\w.]*environ\b"""
+)
 CAPITALS = re.compile(rb"""["']([A-Z][A-Z0-9_]+)["']""")
 _watching: list[Reading] = []  # an audit hook cannot be removed
 
@@ -50,7 +54,8 @@ class Reading(OpenedFiles):
             words = {each.decode() for each in CAPITALS.findall(text)}
             prefixes = tuple(each for each in words if each.endswith("_"))
             found = {name for name in found if name not in os.environ or name in words or name.startswith(prefixes)}
-        return found - {each.decode() for each in ASSIGNED.findall(text)}
+        defaulted = {one or other for one, other in DEFAULTED.findall(text)}
+        return found - {each.decode() for each in ASSIGNED.findall(text) if each not in defaulted}
 
     @contextmanager
     def watched(self) -> Iterator[None]:

@@ -192,6 +192,21 @@ def test_a_variable_counts_and_reaches_a_job_but_no_file(folder, monkeypatch, li
         inputs.check(first)
 
 
+@pytest.mark.parametrize(
+    "line",
+    [
+        "os.environ['MY_SCALE'] = os.environ.get('MY_SCALE', '1')",
+        "if 'MY_SCALE' not in os.environ: os.environ['MY_SCALE'] = '1'",
+    ],
+)
+def test_a_variable_counts_although_the_code_gives_it_a_default(folder, monkeypatch, line):
+    monkeypatch.setenv("MY_SCALE", "2")
+    first = planned(model=line)
+    monkeypatch.delenv("MY_SCALE")
+    unset = planned(model=line)
+    assert identity(first) != identity(unset) == identity(planned(model=line))
+
+
 def test_a_variable_of_the_settings_counts_as_that_of_the_shell(folder, monkeypatch):
     line = {"model": "os.environ.get('MY_SCALE')"}
     in_settings = planned("launcher.variables.MY_SCALE=2", **line)
