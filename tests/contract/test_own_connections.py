@@ -14,6 +14,7 @@ from distsgd.runner.training.train import train
 
 METHODS = {option: (f"algorithm={option}",) for option in ("allreduce", "choco", "gossip_pga", "slowmo_osgp")}
 METHODS["streaming"] = COMPRESSED["streaming_diloco with int4"]
+METHODS["clients"] = "algorithm=scaffold", "algorithm.period=3", "clients=7", "compression=top_k"
 
 
 def own_folder(root):
