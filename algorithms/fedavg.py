@@ -57,7 +57,7 @@ class Scaffold(FedAvg):
 
     async def update(self, client: Client, x: Vector, c: Any = None, *_: Any) -> Payload:
         own, total = client.kept.get("c", 0.0), torch.zeros_like(x)
-        shift = c - own
+        shift: Vector = c - own
 
         def corrected(_: Vector, g: Vector) -> Vector:
             total.add_(g)

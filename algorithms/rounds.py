@@ -103,7 +103,8 @@ class Server:
 
     def mean(self, rows: Tensor) -> Tensor:
         """Return the weighted mean of a result of this round's clients."""
-        return (self.weights @ rows.flatten(1)).view(rows.shape[1:]) if rows.dim() > 1 else self.weights @ rows
+        mean: Tensor = self.weights @ rows.reshape(len(rows), -1)
+        return mean.view(rows.shape[1:])
 
 
 @dataclass
@@ -166,5 +167,5 @@ class Federated:
         return x
 
     async def run(self, worker: Worker) -> AsyncGenerator[Vector]:
-        async for x in worker.take_part(self):
+        async for x in worker.take_part(self):  # type: ignore[attr-defined]  # only a worker of run-experiment can
             yield x

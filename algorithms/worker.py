@@ -195,9 +195,6 @@ class Worker(Protocol):
     def client(self) -> Tensor:
         """The last mini-batch's client among these, as a tensor of shape (1,). Use it to pick a row of a matrix."""
 
-    def take_part(self, method: Any) -> AsyncGenerator[Vector]:
-        """Run the rounds of a `Federated` method, and yield the server's model after each."""
-
     def skip(self) -> None:
         """Skip the next mini-batch. The schedule advances as if a step had been taken."""
 

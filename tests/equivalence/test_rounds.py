@@ -246,6 +246,13 @@ def test_rounds_count_the_length_and_the_schedule_unless_the_method_has_that_set
     assert [Exponential(Span(9, 7, 1, 3), gamma=0.5)(step) for step in (0, 2, 3, 6)] == [1, 1, 0.5, 0.25]
 
 
+def test_a_stack_computes_once_what_follows_from_gathered_rows(tmp_path):
+    line = "algorithm=federated_methods:GatheredMedian clients=null rounds=null evaluation.every_rounds=null steps=4"
+    stacked, events = (results(line, tmp_path / each, f"problem.batched={each}") for each in ("auto", "false"))
+    assert (stacked[2]["engine"], stacked[2]["has_rows"]) == ("stacked", 0)
+    assert relative(flat(stacked[0]), flat(events[0])) < 1e-9
+
+
 def test_each_client_has_its_own_quadratic(tmp_path):
     line = "problem=quadratic launcher=simulated algorithm=scaffold clients=7 nodes=3 rounds=400 algorithm.period=2"
     config = configure(*line.split())

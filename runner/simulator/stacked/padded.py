@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Iterator, Sequence
+from typing import Any
 
 import numpy as np
 import torch
@@ -11,21 +12,20 @@ from distsgd.runner.data.clients import Visits
 from distsgd.runner.data.dataset import PREPARED, Direct, InMemory
 from distsgd.runner.simulator.gradients.backend import Backend
 from distsgd.runner.simulator.gradients.by_layers import Layers
-from distsgd.runner.simulator.gradients.layers.model import StackedModel
 from distsgd.runner.simulator.stacked.run_state import RunState
 
 
 class Padded:
     """Fills each small batch up with samples of weight 0. Only a model that takes each sample by itself allows that."""
 
-    def __init__(self, model: StackedModel, dataset: InMemory, sampler: Visits, like: Tensor) -> None:
+    def __init__(self, model: Any, dataset: InMemory, sampler: Visits, like: Tensor) -> None:
         self.model, self.dataset, self.sampler, self.like = model, dataset, sampler, like
 
     @classmethod
     def of(cls, run: RunState, backend: Backend) -> Padded | None:
         """Return None if the run does not allow it."""
         model, batches = backend.model if isinstance(backend, Layers) else None, run.batches[0]
-        if not (isinstance(model, StackedModel) and model.takes_shares and type(batches) is Direct):
+        if not (getattr(model, "takes_shares", False) and type(batches) is Direct):
             return None
         dataset, sampler = batches.dataset, batches.sampler
         if type(dataset) is not InMemory or dataset.crop_padding or dataset.flip or not isinstance(sampler, Visits):
@@ -62,4 +62,5 @@ class Padded:
     def gradients(self, xs: Tensor, batch: tuple[Tensor, Tensor, Tensor], out: Tensor, scale: Tensor | None) -> Tensor:
         """Do what `Backend.gradients` does, on one of the `batches`."""
         inputs, labels, shares = batch
-        return self.model.gradients(xs, inputs, labels, out, buffers={}, keys=(), scale=scale, shares=shares)
+        losses: Tensor = self.model.gradients(xs, inputs, labels, out, buffers={}, keys=(), scale=scale, shares=shares)
+        return losses

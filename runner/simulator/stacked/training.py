@@ -15,11 +15,11 @@ from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.worker import Worker
 from distsgd.core.federated.federation import RoundState
 from distsgd.core.serialization import decode, encode, instances_in
-from distsgd.core.survival import methods_in, only_descends, steps_in_place
+from distsgd.core.survival import only_descends, steps_in_place
 from distsgd.runner.cluster import make
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.graphs import make_graph
-from distsgd.runner.configuration.hidden_state import Found, changed, state_in
+from distsgd.runner.configuration.hidden_state import Found, changed, parts_of, state_in
 from distsgd.runner.configuration.shared_method import instances_differ
 from distsgd.runner.problems.randomness import states_of_generators
 from distsgd.runner.runs import own_values
@@ -188,17 +188,7 @@ class Training:
 
     def _unsaved_state(self, trajectory: Trajectory) -> Found:
         """Return what the method and a user's optimizer and schedule hold besides that which a checkpoint saves."""
-        roots: dict[str, object] = {f"method {number}": each for number, each in enumerate(methods_in(self.algorithm))}
-        saved: list[object] = []
-        for number, each in enumerate(trajectory.optimizers):
-            optimizer, schedule = each.optimizer, getattr(each.scheduler, "factor", None)
-            if not _is_built_in(optimizer):
-                saves_itself = type(optimizer).state_dict is not torch.optim.Optimizer.state_dict
-                roots[f"optimizer {number}"] = type(optimizer) if saves_itself else optimizer
-                saved += optimizer.state, optimizer.param_groups, *optimizer.param_groups
-            if schedule is not None and not _is_built_in(schedule):
-                roots[f"schedule {number}"] = schedule
-        return state_in(roots, saved)
+        return state_in(*parts_of(self.algorithm, trajectory.optimizers))
 
     def _is_unchanged(self, runs: list[int]) -> bool:
         trajectories = (self.trajectories[run] for run in runs)
@@ -244,10 +234,6 @@ class Training:
             return None
         generators = trajectory.replicas.save_generators()
         return {"method": method, "course": trajectory.save(), "script": self.trace.save(), "generators": generators}
-
-
-def _is_built_in(part: object) -> bool:
-    return type(part).__module__.startswith(("torch.", "distsgd.runner."))
 
 
 def _place(x: Tensor) -> object:

@@ -340,9 +340,17 @@ class StackedWorker:
 
     @on_matrices
     def all_gather(self, payload: tuple[Tensor, ...]) -> Started:
+        """A user's method gets one matrix for all workers, so what follows from that alone is computed once."""
+        call = "all_gather", tuple(map(layout_of, payload))
+        if self.run_states[0].config.code:
+            self._common(seed_of)  # each run would need its own
+            self._common(rate_of)
+            handle = self._start(call, "value", None)
+            handle.terms = ([x.clone() for x in payload],)
+            return handle
         _check_size(sum(x.nbytes for x in payload) * self.size, self._like.device)
         every = [x.unflatten(0, (-1, self.size)).repeat_interleave(self.size, 0) for x in payload]
-        return self._start(("all_gather", tuple(map(layout_of, payload))), "value", every)
+        return self._start(call, "value", every)
 
     def _mean(self, x: Tensor, group: Group, since: Any, of: str) -> tuple[tuple[Any, ...], Tensor]:
         size = self._size_of(group)
