@@ -14,6 +14,7 @@ import pandas as pd
 from distsgd.core.conf.build import nearest
 from distsgd.runner.data.hub_settings import Source
 from distsgd.runner.errors import ConfigError
+from distsgd.runner.machine import shortage
 from distsgd.runner.problems.hub import first_line
 
 SAVED = ("dataset_dict.json", "state.json")  # `save_to_disk` writes one of these
@@ -75,6 +76,8 @@ def _load(source: Source, scratch: str) -> Any:
 def _explained(source: Source, error: Exception) -> ConfigError:
     while isinstance(error, datasets.exceptions.DatasetGenerationError) and isinstance(error.__cause__, Exception):
         error = error.__cause__
+    if lacking := shortage.described(error):
+        return source.refusal(f"cannot be read: {lacking}")
     cause = first_line(error) or type(error).__name__
     if cause.startswith(("Config name is missing", f"BuilderConfig '{source.subset}' not found")):
         names = str(error).partition("[")[2].partition("]")[0].replace("'", "").split(", ")

@@ -1,5 +1,6 @@
 """`dataset=huggingface`, on local files that have the layouts of the hub's MNIST, FEMNIST and Tiny ImageNet."""
 
+import errno
 import io
 import shutil
 
@@ -211,6 +212,15 @@ def test_a_test_split_of_training_samples_is_refused(tmp_path):
     root = as_on_hub(tmp_path / "leaky", train=images(GREY), test=images(GREY[:30]))
     with refused("dataset.root", mentions="30 of 30"):
         configure("dataset=huggingface", f"dataset.root={root}")
+
+
+def test_a_full_disk_is_not_blamed_on_the_format(femnist, monkeypatch):
+    def fill(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(datasets.DatasetBuilder, "download_and_prepare", fill)
+    with refused("dataset.root", mentions="free some disk space"):
+        huggingface(root=femnist)
 
 
 def by_writer(root, *words):
