@@ -163,6 +163,9 @@ def _full_key(setting: Setting, configs: Sequence[Composed]) -> str | None:
     meant = sorted({key for own in of_each for key in own})
     if len(meant) > 1 and max(map(len, of_each)) == 1 and all(key.startswith("algorithm.") for key in meant):
         meant = [f"algorithm.{name}"]
+    if name == ROUNDS and meant and not all(of_each):
+        problem = f"is {meant[0]} for some of these methods, and the run's length for others"
+        raise setting.refusal(problem, f"write {meant[0]}, or give the others a sweep of their own")
     if f"{name}s" in TOP:  # epoch is probably a typo for epochs
         if not meant:
             return None

@@ -188,7 +188,8 @@ def default_gradient_s(config: Settings) -> float | None:
     """Return what cluster.compute.seconds=auto stands for, or None while the batch size is open."""
     if config.is_analytic or select(config, "cost.seconds_per_gradient") is not None:  # no samples, or no effect
         return USUAL_GRADIENT_S
-    return config["batch_size"] and round(USUAL_GRADIENT_S * config["batch_size"] / USUAL_BATCH, 12)
+    batch: int | None = config["batch_size"]
+    return batch and round(USUAL_GRADIENT_S * batch / USUAL_BATCH, 12)
 
 
 def fill_gradient_time(config: Settings) -> None:

@@ -239,6 +239,8 @@ def test_rounds_count_the_length_and_the_schedule_unless_the_method_has_that_set
 
     gossip = planned("algorithm=sgp rounds=2")
     assert (gossip.algorithm["rounds"], gossip.rounds) == (2, None)
+    with refused("rounds", mentions="algorithm.rounds"):
+        planned("-m algorithm=sgp,fedavg rounds=2")
     config = planned("algorithm=fedavg period=3 rounds=9 schedule=steps warmup_rounds=2 milestone_rounds=[4] gamma=0.5")
     factor = build(config.schedule, "schedule", make_span(config, round(27 / config.epochs)))
     assert config.steps == 27
