@@ -18,7 +18,7 @@ from typing import Any
 
 from omegaconf import DictConfig, OmegaConf
 
-from distsgd.runner.settings.config import conf_dir
+from distsgd.runner.settings.config import USUAL_GRADIENT_S, conf_dir
 from distsgd.runner.settings.identity import GROUPS, LEDGER, OUTSIDE, VIRTUAL_GROUPS, flat
 
 
@@ -28,6 +28,9 @@ def defaults_now() -> dict[str, dict[str, Any]]:
     for group in (*GROUPS, *VIRTUAL_GROUPS):
         for path in sorted((conf_dir() / group).glob("*.yaml")):
             sections[f"{group}/{path.stem}"] = _keys(path, f"{group}.", {"defaults"})
+    for defaults in sections.values():
+        if defaults.get("compute.seconds") == "auto":  # runs store a number
+            defaults["compute.seconds"] = USUAL_GRADIENT_S
     return sections
 
 
