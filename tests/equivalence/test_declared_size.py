@@ -19,6 +19,7 @@ TASK = (*SMALL, "nodes=2", "steps=4", "batch_size=8")
 METHODS = {
     "two phases": "algorithm=allreduce",
     "gossip": "algorithm=choco",
+    "federated": "algorithm=fedavg algorithm.period=2",
     "background": "algorithm=streaming_diloco algorithm.period=2 algorithm.overlap=1 algorithm.fragments=1",
 }
 

@@ -11,6 +11,7 @@ import torch.distributed as dist
 from torch import Tensor
 from torch.nn.parallel import DistributedDataParallel
 
+from distsgd.algorithms.compression.declared import counted_as, counted_bytes
 from distsgd.algorithms.compression.scattered import Scattered
 from distsgd.algorithms.worker import Group, Handle, LateStep, Payload, Plus, Vector
 from distsgd.core.accounting import all_reduce_bytes
@@ -91,8 +92,8 @@ class ProcessWorker(WithClients, RealWorker):
         return buffers
 
     def bytes_of(self, payload: Payload) -> int:
-        shares = [self.wire.share(part) for part in payload if isinstance(part, Tensor)]
-        return sum(each.nbytes for each in (*shares, *self.wire.padding(shares))) + 8 * (len(payload) - len(shares))
+        shares = [counted_as(self.wire.share(part), part) for part in payload if isinstance(part, Tensor)]
+        return sum(map(counted_bytes, (*shares, *self.wire.padding(shares)))) + 8 * (len(payload) - len(shares))
 
     async def hand_over(self, moves: Moves, owned_by: Any) -> None:
         await hand_over(self, moves, owned_by(self))
