@@ -75,9 +75,6 @@ def foreign_settings(
         option = f"{group}={target or typed.get(group) or choices[group]}"
         if own is None and group == "algorithm" and not target:
             _refuse_missed_period(short, name, options[group], option, typed)
-            if short == "rounds" and "local_epochs" in options[group]:
-                problem = f"is a setting of another method of the sweep, so it would not set the length of {option}"
-                raise ConfigError(short, ..., problem, f"write {key} for that, and steps= or epochs= for a length")
         reason = f"{short or key}: does not apply to {option}, which runs without it"
         misfits[word] = Misfit(reason, (f"{own}={value}",) if own and own not in typed else ())
     return misfits

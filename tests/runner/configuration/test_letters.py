@@ -73,7 +73,6 @@ def test_a_letter_does_not_set_a_key_that_it_means_only_in_another_method():
         ("-m algorithm=local_sgd,downpour tau=1,16", "tau"),
         ("-m algorithm=sasgd,local_sgd T=1,16", "T"),
         ("-m algorithm=local_sgd,easgd algorithm.H=1,16", "algorithm.H"),
-        ("-m algorithm=sgp,fedavg rounds=2", "rounds"),
         ("-m algorithm=sgp,easgd tau=4 H=16", "H and tau"),
         ("algorithm=streaming_diloco H=100 tau=5", "H and tau"),
     ],
