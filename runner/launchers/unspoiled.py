@@ -4,7 +4,9 @@ After any call of CUDA, even `torch.cuda.is_available()`, no fork can use a GPU.
 so nobody knows in advance. Thus a copy of the server tries the imports, and serves in its place if they were harmless.
 """
 
+import atexit
 import contextlib
+import gc
 import importlib
 import os
 import sys
@@ -31,6 +33,7 @@ def _import_in_copy(modules: Sequence[str]) -> bool:
                 importlib.import_module(name)
     if has_called_cuda():
         os._exit(SPOILED)
+    atexit.register(gc.unfreeze)  # otherwise Triton, which torchvision imports, reports its objects as leaks
     return True
 
 

@@ -95,3 +95,12 @@ def test_the_server_has_a_library_unless_that_calls_cuda(call: str, server: str,
     (tmp_path / "asking.py").write_text(ASKING)
     done = subprocess.run([sys.executable, tmp_path / "asking.py", server], capture_output=True, text=True)
     assert done.stdout == f"True {not call} False\n", done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.multiproc
+def test_a_new_server_that_has_torchvision_exits_silently(tmp_path: Path) -> None:
+    (tmp_path / "library.py").write_text("import torchvision\n")
+    (tmp_path / "asking.py").write_text(ASKING)
+    done = subprocess.run([sys.executable, tmp_path / "asking.py", "new"], capture_output=True, text=True)
+    assert (done.stdout, done.stderr) == ("True True False\n", "")
