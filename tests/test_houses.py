@@ -46,7 +46,7 @@ ON_DEMAND = {
 FLOORS = {*MAY_IMPORT, "tests", "harness"}
 ROOMS = {  # the packages of runner/ and those that each may import; all may import runner/*.py and BASE
     "settings": "",
-    "problems": "",
+    "problems": "machine",
     "machine": "",
     "data": "machine",
     "runs": "machine",

@@ -60,7 +60,7 @@ def check_resolved(config: Config) -> None:
     if matrices * dimension**2 > MOST_VALUES:
         most = math.isqrt(MOST_VALUES // matrices)
         problem = f"the matrices of {matrices:,} {'clients' if config.clients else 'workers'} would take more than 1 GB"
-        raise ConfigError("problem.dimension", dimension, problem, f"use at most {most}")
+        raise ConfigError("problem.dimension", dimension, problem, f"use at most {most}" if most else "use fewer")
     algorithm = make_algorithm(config)
     mixes = "parameters" in getattr(algorithm, "sends", {"parameters"}) and not getattr(
         algorithm, "begins_alike", False

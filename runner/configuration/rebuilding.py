@@ -1,16 +1,20 @@
 """Import the user's code and build its parts under watch, to find their inputs."""
 
+import io
 import json
 import os
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, redirect_stdout, suppress
 from pathlib import Path
 from typing import NamedTuple
+from unittest.mock import Mock
 
 import torch
 from torch import Tensor
 
+from distsgd.algorithms.rounds import Federated, Server
+from distsgd.algorithms.worker import Algorithm
 from distsgd.core.conf.build import targets
 from distsgd.runner import data
 from distsgd.runner.configuration import code_fingerprint, data_fingerprint, run_variables
@@ -87,7 +91,9 @@ def _watched_build(config: Config, dataset: Dataset | None, of_data: Reading | N
     reading, weights = Reading(sources), list[float]()
     with kept_generators(), _with_variables_of(config), reading.watched(), imported_anew([*map(config.get, groups)]):
         if {"algorithm", "compression"} & {*groups}:
-            make_compression(config, make_algorithm(config))
+            make_compression(config, method := make_algorithm(config))
+            if "algorithm" in groups:
+                _begin(config, method)
         if {"optimizer", "schedule"} & {*groups} and not config.timing_only:
             LocalOptimizer(config.optimizer, config.schedule, torch.zeros(1), make_span(config, steps))
         if dataset is not None and has_sampler:
@@ -100,6 +106,16 @@ def _watched_build(config: Config, dataset: Dataset | None, of_data: Reading | N
             _add_data(config, reading, of_data)
     has_named_files = bool(data_fingerprint.given_files(config, ["model"]))  # their whole content is hashed
     return Found(reading.files(), reading.variables(), [] if has_named_files else weights)
+
+
+def _begin(config: Config, method: Algorithm) -> None:
+    """Take a method up to its first step, where it may load weights. With a stand-in for its worker, it may fail."""
+    x, workers = torch.zeros(1), config.workers
+    with suppress(Exception), redirect_stdout(io.StringIO()):
+        if isinstance(method, Federated):
+            method.begin(Server(x, config.clients or workers))
+        else:
+            anext(method.run(Mock(rank=0, size=workers, resumes=False, initial=x.clone))).send(None)
 
 
 def _add_data(config: Config, reading: Reading, of_data: Reading | None) -> None:

@@ -6,6 +6,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from distsgd.runner.errors import ConfigError, DistsgdError
+from distsgd.runner.machine.shortage import lacks_memory
 
 
 def one_line(error: Exception) -> str:
@@ -23,10 +24,12 @@ _NOT_OWN = tuple(f"{folder}/" for folder in (Path(__file__).parents[1], Path(tra
 
 @contextmanager
 def refusing(key: str, value: object, problem: str, remedy: str = "") -> Iterator[None]:
-    """Raise a `ConfigError` in place of any exception but distsgd's own."""
+    """Raise a `ConfigError` in place of any exception but distsgd's own, and a lack of memory."""
     try:
         yield
     except DistsgdError:
         raise
     except Exception as error:
+        if lacks_memory(error):
+            raise
         raise ConfigError(key, value, f"{problem} ({one_line(error)})", remedy) from error

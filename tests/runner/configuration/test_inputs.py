@@ -53,8 +53,16 @@ class Method(LocalSGD):
     def __post_init__(self):
         {algorithm}
 
+    def begin(self, worker, x):
+        {begin}
+        return super().begin(worker, x)
+
     def later(self):
         {later}
+
+class Warm(distsgd.Federated):
+    def begin(self, server):
+        {server}
 
 class Optimizer(torch.optim.SGD):
     def __init__(self, parameters, lr=0.1):
@@ -67,6 +75,8 @@ WORDS = {
     "dataset": "dataset=reads:data",
     "loss": "problem.loss=reads:Loss",
     "algorithm": "algorithm=reads:Method",
+    "begin": "algorithm=reads:Method",
+    "server": "algorithm=reads:Warm",
     "later": "algorithm=reads:Method",
     "optimizer": "optimizer=reads:Optimizer",
 }
@@ -159,7 +169,7 @@ def test_a_moved_project_keeps_its_runs(folder, monkeypatch):
         "n = os.path.exists('n') and int(open('n').read()); pathlib.Path('n').write_text(str(n + 1))",
         "os.path.exists('cache.pt') or torch.save(json.load(open('raw.json')), 'cache.pt'); torch.load('cache.pt')",
         "torch.save(os.urandom(4).hex(), 'draft.pt'); torch.load('draft.pt')",
-        "file = tempfile.NamedTemporaryFile(); open(file.name).read()",
+        "file = tempfile.NamedTemporaryFile(); open(file.name).read(); file.close()",
     ],
 )
 @pytest.mark.parametrize("part", ["on_import", "dataset"])
