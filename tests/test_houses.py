@@ -46,8 +46,8 @@ ON_DEMAND = {
 FLOORS = {*MAY_IMPORT, "tests", "harness"}
 ROOMS = {  # the packages of runner/ and those that each may import; all may import runner/*.py and BASE
     "settings": "",
-    "problems": "machine",
     "machine": "",
+    "problems": "machine",
     "data": "machine",
     "runs": "machine",
     "cluster": "runs",

@@ -193,8 +193,7 @@ class Evidence:
         matching, so_far = self._settings, ""
         for key, value in wanted.items():
             if (so_far := f"{so_far} {key}={value!r}") not in self.matches:
-                absent = False if value is False else None  # a run that is older than a switch has it off
-                self.matches[so_far] = [(run, own) for run, own in matching if own.get(key, absent) == value]
+                self.matches[so_far] = [(run, own) for run, own in matching if _has(own, key, value)]
             matching = self.matches[so_far]
         found = [run for run, _ in matching]
         if (differing := _differing([settings for _, settings in matching])) and _ambiguous(found):
@@ -243,6 +242,13 @@ def _settings(run: Run) -> dict[str, Any] | None:
 def _parsed(path: Path, text: bytes) -> dict[str, Any]:
     config = configured.whole(path)
     return dotted(config) | config.choices | {"problem": config.problem.kind}
+
+
+def _has(settings: dict[str, Any], key: str, value: Any) -> bool:
+    """A run of an option that has gained a switch since then has it off."""
+    if value is False and key not in settings:
+        return settings.get(f"{key.rpartition('.')[0]}._target_") is not None
+    return bool(settings.get(key) == value)
 
 
 def _differing(runs: Sequence[dict[str, Any]]) -> list[str]:

@@ -11,7 +11,7 @@ from commandline import Done, type_in
 NAMES = {
     "algorithm=sgpp": ["algorithm=sgpp", "did you mean sgp or", "known: adpsgd, allreduce,"],
     "algorithm=sgp topology=rign": ["topology=rign", "did you mean ring?", "one_peer_exponential"],
-    "dataset=fashion-mnist": ["dataset=fashion-mnist", "did you mean fashion_mnist?", "digits"],
+    "dataset=fashion-mnist": ["dataset=fashion-mnist", "did you mean fashion_mnist or mnist?", "digits"],
     "model=resnet21": ["model=resnet21", "did you mean resnet20", "lenet"],
     "optimizer=sdg": ["optimizer=sdg", "did you mean sgd?", "adamw"],
     "schedule=cosin": ["schedule=cosin", "did you mean cosine?"],
@@ -21,7 +21,7 @@ NAMES = {
     "experiment=dmeo": ["experiment=dmeo", "did you mean demo?"],
     "nodez=4": ["nodez", "did you mean nodes"],
     "+nodez=4": ["nodez", "no such key", "did you mean nodes"],
-    "+evaluation.evry=2": ["evaluation.evry", "did you mean every or every_steps?"],
+    "+evaluation.evry=2": ["evaluation.evry", "did you mean every or every_steps or every_rounds?"],
     "algorithm=sgp algorithm.overlapp=1": ["algorithm.overlapp", "did you mean overlap?"],
     "optimizer.momentun=0.5": ["optimizer.momentun", "did you mean momentum?", "weight_decay"],
     "+optimizer.momentun=0.5": ["optimizer.momentun", "did you mean momentum?"],

@@ -118,7 +118,7 @@ MISTAKES = {  # command line -> the key or key=value that is refused, then facts
     "launcher=simulated failures.plan={node:1}": ["failures.plan={node:1}", "'failures.plan=[{node:1}]'"],
     "algorithm.topology=ring": ["algorithm.topology", "topology="],
     "nods=3": ["nods", "mean nodes"],
-    "evaluation.evry=1": ["evaluation.evry", "every or every_steps?", "batch_norm"],
+    "evaluation.evry=1": ["evaluation.evry", "every or every_steps or every_rounds?", "batch_norm"],
     "optimizer.momentun=0": ["optimizer.momentun", "momentum?"],
     "algorithm.overlap=1": ["algorithm.overlap", "_target_, worker"],
     "-m algorithm=sparta,allreduce algorithm.period=20": ["algorithm.period", "algorithm=sparta", "share, worker"],
