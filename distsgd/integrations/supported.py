@@ -28,6 +28,7 @@ LIGHTNING = Support(
     needed="",
     needed_for_elastic="""_run _checkpoint_connector strategy._optimizers fit_loop._data_fetcher
         _logger_connector._first_loop_iter _logger_connector._current_fx
+        _logger_connector._callback_metrics _logger_connector._logged_metrics
         fit_loop._combined_loader fit_loop._can_stop_early fit_loop._should_accumulate
         fit_loop.epoch_loop._batches_that_stepped fit_loop.epoch_loop._build_kwargs fit_loop.epoch_loop._results
         fit_loop.epoch_loop.automatic_optimization._training_step fit_loop.epoch_loop.val_loop._evaluation_step""",

@@ -68,7 +68,7 @@ NOT_TORCHS = """
     _make _metrics _total_train_tokens _buffered_inputs _on_before_batch_transfer _DataLoaderIterDataFetcher _Batches
     _FabricModule _save_distributed_checkpoint _n_gpu _raw_saved_ _Count _inst _Replaced _Listing
     _total_loss_scalar _globalstep_last_logged _current_fx_name _metric_attributes _initialized
-    _reductions _update_count _computed _forward_cache _to_sync _lru_cache_wrapper _abc_
+    _reductions _update_count _computed _forward_cache _to_sync _lru_cache_wrapper _abc_ _initial_global_step _trainer
 """
 NOT_TORCHS += " ".join(f"{each.needed} {each.needed_for_elastic}".replace(".", " ") for each in SUPPORTED.values())
 ENTRIES = [

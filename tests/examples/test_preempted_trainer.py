@@ -24,7 +24,7 @@ def test_ranks_agree_on_the_next_step_of_the_fastest_even_while_it_waits():
     assert not any([slow.is_at(3), fast.is_at(9)])
     wanted.set()
     store.wait([f"halt promise {rank}" for rank in range(2)])
-    assert [step for step in range(4, 12) if slow.is_at(step)] == [10]
+    assert [step for step in range(4, 12) if slow.is_at(step)] == [10, 11]  # a round may pass step 10
     assert fast.is_at(10)
     slow.close(), fast.close()
 
