@@ -48,7 +48,8 @@ def test_right_runs_are_found_and_continued_and_wrong_ones_are_made_again(tmp_pa
         subprocess.check_output([sys.executable, "-m", "distsgd", *own], **how) for how in (release, {"text": True})
     )
     assert len(folders := re.findall(r"results/runs/\S+", before)) == 2
-    assert re.findall(r"results/runs/\S+", now) == folders
+    based, with_input = re.findall(r"results/runs/\S+", now)  # `own` reads a file that no setting names
+    assert [based, with_input.rpartition("-")[0]] == folders
 
     found = said(main, *LINE, "dataset.root=plain.txt")
     assert "already finished" in found
