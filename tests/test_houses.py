@@ -61,7 +61,7 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "training": "machine data runs cluster emulation configuration runtimes runtimes.real",
     "simulator.gradients.layers": "",
     "simulator.gradients": "data simulator.gradients.layers",
-    "simulator.gradients.graphs": "data simulator.gradients.layers simulator.gradients",
+    "simulator.gradients.graphs": "machine data simulator.gradients.layers simulator.gradients",
     "simulator.gradients.choice": "data simulator.gradients.layers simulator.gradients simulator.gradients.graphs",
     "simulator": "data runs cluster configuration runtimes training simulator.gradients simulator.gradients.choice",
     "simulator.events": "machine runs cluster configuration runtimes training simulator.gradients simulator",

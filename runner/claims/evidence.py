@@ -247,7 +247,7 @@ def _parsed(path: Path, text: bytes) -> dict[str, Any]:
 def _has(settings: dict[str, Any], key: str, value: Any) -> bool:
     """A run of an option that has gained a switch since then has it off."""
     if value is False and key not in settings:
-        return settings.get(f"{key.rpartition('.')[0]}._target_") is not None
+        return settings.get(key.partition(".")[0]) not in (None, "none")
     return bool(settings.get(key) == value)
 
 

@@ -40,11 +40,20 @@ def kept_until_exit() -> Iterator[None]:
 
     The collector would otherwise visit torch's objects many times during the import, and again at the exit.
     """
+    with without_collecting():
+        try:
+            yield
+        finally:
+            gc.freeze()
+
+
+@contextlib.contextmanager
+def without_collecting() -> Iterator[None]:
+    """Pause the garbage collector."""
     was_enabled = gc.isenabled()
     gc.disable()
     try:
         yield
     finally:
-        gc.freeze()
         if was_enabled:
             gc.enable()

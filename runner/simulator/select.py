@@ -23,6 +23,7 @@ from distsgd.core.vectors import refuse_changed
 from distsgd.runner.cluster import make
 from distsgd.runner.configuration import code_fingerprint
 from distsgd.runner.machine.forking import NoResultError, in_fork
+from distsgd.runner.machine.memory import without_collecting
 from distsgd.runner.machine.shortage import lacks_memory
 from distsgd.runner.problems.problem import Problem
 from distsgd.runner.problems.randomness import kept_generators
@@ -145,7 +146,12 @@ def _without_effects() -> Iterator[None]:
     threads, output = torch.get_num_threads(), io.StringIO()
     torch.set_num_threads(1)  # a fork would wait forever for the other threads of its parent
     try:
-        with redirect_stdout(output), redirect_stderr(output), warnings.catch_warnings(action="ignore"):
+        with (
+            redirect_stdout(output),
+            redirect_stderr(output),
+            warnings.catch_warnings(action="ignore"),
+            without_collecting(),  # else the count of living vectors would depend on when it runs
+        ):
             yield
     finally:
         torch.set_num_threads(threads)

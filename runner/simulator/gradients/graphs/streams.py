@@ -1,12 +1,12 @@
 """Captures CUDA graphs, and replays them side by side."""
 
-import gc
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
 import torch
 
+from distsgd.runner.machine.memory import without_collecting
 from distsgd.runner.simulator.gradients.graphs.probe import CannotCaptureError
 
 IS_OLD = torch.__version__ < "2.16"
@@ -31,7 +31,7 @@ class Stream:
         else:  # a model that keeps a result, as weight_norm does, keeps nodes of autograd from another stream
             torch.autograd.graph.set_override_stale_capture_stream(True)
         try:
-            with torch.cuda.stream(self.cuda), _without_collecting():
+            with torch.cuda.stream(self.cuda), without_collecting():  # freeing another graph would spoil this one
                 graph.capture_begin(pool=self._pool, capture_error_mode="thread_local")  # loaders may pin memory
                 try:
                     run()
@@ -45,18 +45,6 @@ class Stream:
             default.graphsafe_set_state(state)
         self._first = self._first or graph
         return graph
-
-
-@contextmanager
-def _without_collecting() -> Iterator[None]:
-    """Pause the garbage collector, because freeing another graph would spoil a capture."""
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        yield
-    finally:
-        if was_enabled:
-            gc.enable()
 
 
 @contextmanager
