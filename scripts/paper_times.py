@@ -54,7 +54,7 @@ A time without a prediction counts as a miss.
 
 ## What we changed after seeing the results
 
-SGP's all-reduce on InfiniBand was gloo's at first, with its copies through the host. Commit 1d43ec47 has that page.
+SGP's all-reduce on InfiniBand has no copies through the host. With gloo's copies, 44 of SGP's times are that close.
 
 **The revised rows are not blind.** They use the same simulator, with four other assumptions about AD-PSGD's machines:
 

@@ -1,7 +1,7 @@
 """The samplers of federated learning. A round draws a client for each worker, and the idle ones cost nothing."""
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
 from functools import cached_property, lru_cache
 from typing import Any
 
@@ -13,7 +13,7 @@ from distsgd.core.federated.roster import Roster, Visit
 from distsgd.core.member import Client
 from distsgd.core.seeds import stream_seed
 from distsgd.runner.data.sampling import Sampler
-from distsgd.runner.problems.randomness import kept_generators, seed_generators, seeded_torch
+from distsgd.runner.problems.randomness import all_seeded
 
 ROUND_DRAWS = 1 << 20
 Losses = Callable[[int, Tensor, dict[str, Tensor]], Tensor]  # of a client, a model and its statistics
@@ -170,11 +170,8 @@ class Shards(Roster):
     def _own(self) -> list[Client]:
         return _with_weights([0] * self._workers, 1, self.sizes)
 
-    @contextmanager
-    def drawing_alike(self, device: torch.device) -> Iterator[None]:
-        with seeded_torch(self.seed, "server", device=device), kept_generators():
-            seed_generators(self.seed, "server")
-            yield
+    def drawing_alike(self, device: torch.device) -> AbstractContextManager[None]:
+        return all_seeded(self.seed, "server", device=device)
 
     def visits(self, number: int) -> list[Visit]:
         sampler, sizes = self._sampler, self.sizes

@@ -45,6 +45,14 @@ def seeded_torch(seed: int, purpose: str, *keys: int, device: str | torch.device
 
 
 @contextlib.contextmanager
+def all_seeded(seed: int, purpose: str, *keys: int, device: torch.device) -> Iterator[None]:
+    """Do what `seeded_torch` does, for the generators of Python and NumPy too."""
+    with seeded_torch(seed, purpose, device=device), kept_generators():
+        seed_generators(seed, purpose, *keys)
+        yield
+
+
+@contextlib.contextmanager
 def kept_generators() -> Iterator[None]:
     """Restore the global generators of Python, NumPy and torch when the context ends."""
     import numpy as np

@@ -11,7 +11,7 @@ from distsgd.runner.runs.differences import differing
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.order import grouped
 from distsgd.runner.settings.config import RATES
-from distsgd.runner.settings.identity import PROVENANCE, method, settings_in
+from distsgd.runner.settings.identity import PROVENANCE, method, parts_of_method, settings_in
 from distsgd.runner.settings.schema import TuningSchema
 from distsgd.runner.settings.setting import Setting
 
@@ -107,8 +107,8 @@ def said_once(frame: Frame, keys: Iterable[str]) -> Frame:
         said = {*map(row["run"].key_for, keys)} if row.get("run") else keys
         row["settings"] = kept(row.get("settings"), said)
         row["variant"] = kept(row.get("variant"), said, "algorithm.")
-        name, _, listed = row["method"].partition(" (")
-        row["method"] = method(name, kept(listed.removesuffix(")"), said, "algorithm."))
+        name, variant = parts_of_method(row["method"])
+        row["method"] = method(name, kept(variant, said, "algorithm."))
     return rows
 
 

@@ -13,7 +13,7 @@ from distsgd.runner.report.swept_defaults import LISTS, SweptDefaults
 from distsgd.runner.runs.order import grouped
 from distsgd.runner.runs.rounds import as_the_servers
 from distsgd.runner.settings.config import RATES, TUNE
-from distsgd.runner.settings.identity import method
+from distsgd.runner.settings.identity import method, parts_of_method
 
 
 def legend_names(frame: Frame, keys: Sequence[str], labels: Labels) -> dict[str, str]:
@@ -52,8 +52,8 @@ def shared_by_methods(frame: Frame, keys: Sequence[str]) -> list[str]:
 
 
 def _parts(label: str) -> tuple[str, list[str]]:
-    name, _, listed = label.partition(" (")
-    return name, [*filter(None, listed.removesuffix(")").split(", "))]
+    name, variant = parts_of_method(label)
+    return name, [*filter(None, variant.split(", "))]
 
 
 def _chosen(name: str, runs: Frame) -> str:

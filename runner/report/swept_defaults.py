@@ -4,7 +4,7 @@ from distsgd.errors import as_typed
 from distsgd.runner.report.derived import Frame
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.order import grouped
-from distsgd.runner.settings.identity import method, settings_in
+from distsgd.runner.settings.identity import method, parts_of_method, settings_in
 
 LISTS = ("method", "variant", "settings")  # the labels that list settings
 
@@ -33,12 +33,12 @@ class SweptDefaults:
             name: listed.get(name) or _value(row, name, "" if key == "settings" else "algorithm.") for name in swept
         }
         text = ", ".join(f"{name}={value}" for name, value in values.items() if value)
-        return method(row[key].partition(" (")[0], text) if key == "method" else text
+        return method(parts_of_method(row[key])[0], text) if key == "method" else text
 
 
 def _listed(row: Row, key: str) -> dict[str, str]:
     text = row.get(key) or ""
-    return settings_in(text.partition(" (")[2].removesuffix(")") if key == "method" else text)
+    return settings_in(parts_of_method(text)[1] if key == "method" else text)
 
 
 def _value(row: Row, name: str, prefix: str) -> str | None:

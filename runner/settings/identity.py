@@ -257,6 +257,12 @@ def method(algorithm: str, variant: str) -> str:
     return f"{algorithm} ({variant})" if variant else algorithm
 
 
+def parts_of_method(label: str) -> tuple[str, str]:
+    """Undo `method`."""
+    algorithm, _, variant = label.partition(" (")
+    return algorithm, variant.removesuffix(")")
+
+
 def named_today(algorithm: str, variant: str) -> str:
     """Rewrite a variant so that it lists the differences from today's defaults instead of the ledger's.
 

@@ -7,7 +7,7 @@ import copy
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from dataclasses import astuple, dataclass
 from functools import cached_property, partial
 from statistics import fmean, pstdev
@@ -27,7 +27,7 @@ from distsgd.runner.data.sampling import Sampler
 from distsgd.runner.data.scored import Scored
 from distsgd.runner.problems.own_scores import KEY, OwnScores, Scores
 from distsgd.runner.problems.problem import Problem, copied, set_buffers
-from distsgd.runner.problems.randomness import generator, kept_generators, seed_generators, seeded_torch
+from distsgd.runner.problems.randomness import all_seeded, generator, kept_generators
 from distsgd.runner.resolving.factories import make_algorithm, problem_on
 from distsgd.runner.runs.files import Row, finite
 from distsgd.runner.runs.own_values import check_name
@@ -147,11 +147,8 @@ class FurtherScores:
             test, train = map(_Repeatable, samples)
             return self.function(model=spare.model.eval(), test=test, train=train, client=client)
 
-    @contextmanager
-    def _seeded(self, client: int) -> Iterator[None]:
-        with seeded_torch(self.config.seed, "scores", device=self.problem.device), kept_generators():
-            seed_generators(self.config.seed, "scores", client)
-            yield
+    def _seeded(self, client: int) -> AbstractContextManager[None]:
+        return all_seeded(self.config.seed, "scores", client, device=self.problem.device)
 
 
 def are_asked_for(config: Config) -> bool:
