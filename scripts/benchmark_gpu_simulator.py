@@ -1,9 +1,9 @@
 """Race the simulator on one GPU against a plain loop and JAX by hand, in milliseconds for one step of all workers.
 
-    python scripts/benchmark_gpu_simulator.py [--only PATTERN] [--turns 3] [--seconds 1.5]
+    python scripts/benchmark_gpu_simulator.py [--only PATTERN] [--turns 3] [--seconds 1.5] [--rows-at-once 1]
 
 Ours is `run-experiment` with its clock and records, on made-up data. A long run is compiled, and a short one is not.
-A row's contestants start together, and wait once they have taken some steps. Then they get the GPU in turns.
+The contestants of some rows start together, and wait once they have taken some steps. Then they get the GPU in turns.
 The `held out` works were chosen before the backend first ran. PATTERN is searched in names such as "ResNet-18s: JAX".
 """
 
@@ -17,6 +17,7 @@ import sys
 import tempfile
 import time
 from contextlib import ExitStack, suppress
+from itertools import batched
 from pathlib import Path
 
 import numpy as np
@@ -36,6 +37,7 @@ VARIANTS = {  # of the first work
 }
 COLUMNS = "long run", "short run", "loop", "JAX"
 PATIENCE_S = 200
+Cell = tuple[str, str]  # a row and a column
 
 
 def write_data(folder: Path) -> None:
@@ -106,7 +108,7 @@ class Contestant:
         return 1e3 * (marks[-1][0] - marks[1][0]) / (marks[-1][1] - marks[1][1])
 
 
-def warm_up(contestants: dict[str, Contestant]) -> None:
+def warm_up(contestants: dict[Cell, Contestant]) -> None:
     """Pause each contestant after its first steps. Drop those that fail, or take too long."""
     waiting, end_s = dict(contestants), time.monotonic() + PATIENCE_S
     while waiting:
@@ -120,17 +122,23 @@ def warm_up(contestants: dict[str, Contestant]) -> None:
                 del contestants[name]
 
 
-def timed(commands: dict[str, list[str]], folder: Path, turns: int, seconds: float) -> list[dict[str, float]]:
-    """Return the milliseconds of one row's contestants in each turn. `folder` has the data."""
+def timed(commands: dict[Cell, list[str]], folder: Path, turns: int, seconds: float) -> list[dict[Cell, float]]:
+    """Return the milliseconds of these contestants in each turn. `folder` has the data."""
     with ExitStack() as running:
-        contestants = {
-            column: Contestant(command, Path(tempfile.mkdtemp(dir=folder))) for column, command in commands.items()
-        }
+        contestants = {cell: Contestant(each, Path(tempfile.mkdtemp(dir=folder))) for cell, each in commands.items()}
         for each in contestants.values():
             running.callback(each.process.wait)
             running.callback(each.send, signal.SIGKILL)
         warm_up(contestants)
-        return [{column: each.turn(seconds) for column, each in contestants.items()} for _ in range(turns)]
+        return [{cell: each.turn(seconds) for cell, each in contestants.items()} for _ in range(turns)]
+
+
+def line_of(row: str, turns: list[dict[Cell, float]]) -> str:
+    """Return a row of the table: the medians of its contestants' times, and of their ratio."""
+    times = {column: [turn[row, column] for turn in turns if (row, column) in turn] for column in COLUMNS}
+    ratios = [jax / own for jax, own in zip(times["JAX"], times["long run"], strict=False)]
+    cells = (f"{statistics.median(each):.3g}" if each else "" for each in (*times.values(), ratios))
+    return f"| {row} | {' | '.join(cells)} |"
 
 
 def main() -> None:
@@ -138,19 +146,17 @@ def main() -> None:
     parser.add_argument("--only", default="")
     parser.add_argument("--turns", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=1.5, help="of one turn")
+    parser.add_argument("--rows-at-once", type=int, default=1, help="they compile side by side, and share the memory")
     arguments = parser.parse_args()
+    cells = {(row, column): each for row, own in commands().items() for column, each in own.items()}
+    cells = {cell: each for cell, each in cells.items() if re.search(arguments.only, ": ".join(cell))}
     print(f"| work | {' | '.join(COLUMNS)} | JAX / long run |\n|---|{'--:|' * (len(COLUMNS) + 1)}")
     with tempfile.TemporaryDirectory() as folder:
         write_data(Path(folder, "data"))
-        for row, own in commands().items():
-            if chosen := {
-                column: each for column, each in own.items() if re.search(arguments.only, f"{row}: {column}")
-            }:
-                turns = timed(chosen, Path(folder), arguments.turns, arguments.seconds)
-                for turn in (turn for turn in turns if {"JAX", "long run"} <= {*turn}):
-                    turn["ratio"] = turn["JAX"] / turn["long run"]
-                medians = {column: f"{statistics.median(turn[column] for turn in turns):.3g}" for column in turns[0]}
-                print(f"| {row} | {' | '.join(medians.get(each, '') for each in (*COLUMNS, 'ratio'))} |", flush=True)
+        for rows in batched(dict.fromkeys(row for row, _ in cells), arguments.rows_at_once, strict=False):
+            chosen = {cell: each for cell, each in cells.items() if cell[0] in rows}
+            turns = timed(chosen, Path(folder), arguments.turns, arguments.seconds)
+            print(*(line_of(row, turns) for row in rows), sep="\n", flush=True)
 
 
 if __name__ == "__main__":
