@@ -7,7 +7,7 @@ from pathlib import Path
 
 from distsgd.core.choosing import Choice
 
-MEASURED = Path(__file__).with_name("worths.csv")  # `python -m worth held-out` writes it
+MEASURED = Path(__file__).with_name("worths.csv")  # scripts/efficiency measures these, to within about 0.05
 USUAL_PERIOD = 8
 OF_PERIOD = {2: 1.01, 4: 1.005, 8: 1.0, 16: 0.955, 32: 0.89, 64: 0.8}  # guessed factors for local steps, and one
 OF_OVERLAP = 0.985  # for each step of their overlap

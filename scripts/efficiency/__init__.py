@@ -1,0 +1,1 @@
+"""The statistical efficiency of local steps and of `step_ahead` on a split batch."""
